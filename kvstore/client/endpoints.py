@@ -16,7 +16,6 @@ HTTPS_PORT: Final = 443
 
 _SECURE: Final = {"": None, "http": False, "https": True, "unix": None, "unixs": True}
 _SOCKET: Final = re.compile(r"(unixs?):(?://)?(.*)", re.IGNORECASE)
-_GRPC_TARGET: Final = re.compile(r"(?:dns|ipv4|ipv6):[^/].*:\d+|unix(?:-abstract)?:.+")
 _ADDRESS: Final = re.compile(r"(\[[^\]]+\]|[\w.-]*)(?::([^:]*))?")
 
 
@@ -73,8 +72,6 @@ def _parse(word: str) -> Endpoint:
     if scheme.lower() not in _SECURE:
         raise ValueError(f"unknown scheme {scheme!r}; use http, https, unix or unixs")
     secure = _SECURE[scheme.lower()]
-    if _GRPC_TARGET.fullmatch(address):
-        return Endpoint(address, secure)
     host, port = _split(address.rstrip("/"))
     return Endpoint(f"{host}:{port or (HTTPS_PORT if secure else DEFAULT_PORT)}", secure)
 

@@ -52,7 +52,7 @@ _IGNORED: Final = {
 }
 """Variables that only cause a warning, because etcdctl may need them."""
 _TOLERATED: Final = frozenset({"insecure_transport", "keepalive_time", "keepalive_timeout"})
-"""Variables that may be malformed, as they may for etcdctl. Release 0.8.0 did not read them."""
+"""Variables that may be malformed, as they may for etcdctl."""
 _SHUFFLE: Final = '{"loadBalancingConfig": [{"pick_first": {"shuffleAddressList": true}}]}'
 """Without shuffling, each new channel picks the first address of a name, even a cut-off one."""
 

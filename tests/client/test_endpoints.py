@@ -32,8 +32,7 @@ from kvstore.testing.launch.processes import free_ports
         ("[fe80::1%Eth0]:7", [("[fe80::1%Eth0]:7", None)]),
         ("UNIX:///My Files/s", [("unix:/My Files/s", None)]),
         ("unix://a:1, unixs:b", [("unix:a:1", None), ("unix:b", True)]),
-        ("https://dns:a:7, https://unix:/s", [("dns:a:7", True), ("unix:/s", True)]),
-        ("ipv4:127.0.0.1:7", [("ipv4:127.0.0.1:7", None)]),
+        ("dns:7, ipv4", [("dns:7", None), ("ipv4:2379", None)]),
     ],
 )
 def test_endpoints_are_understood(text, expected):
@@ -49,6 +48,9 @@ def test_endpoints_are_understood(text, expected):
         ("https:a", "port 'a'"),
         ("https://", "expected host:port"),
         ("http://a:1/v3", "without a path"),
+        ("ipv4:127.0.0.1:7", "'ipv4:127.0.0.1:7': expected host:port"),
+        ("https://dns:a:7", "expected host:port"),
+        ("https://unix:/s", "expected host:port"),
         ("a:65536", "port '65536'"),
         ("2379", "write :2379"),
         ("[a]:1", "IPv6"),

@@ -27,7 +27,9 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from kvstore.api import errors
-from kvstore.client import Rpcs, open_channel
+from kvstore.client import Rpcs
+from kvstore.client.channels import dial
+from kvstore.client.credentials import TlsFiles
 from kvstore.pb import rpc_pb2
 from kvstore.testing.access.certs import PEER, SERVER, Folder
 from kvstore.testing.launch.processes import START_S, wait_until
@@ -109,8 +111,8 @@ class Application:
             ("grpc.use_local_subchannel_pool", 1),
             ("grpc.enable_http_proxy", 0),
         ]
-        url = "https://ipv4:" + ",".join(cluster.endpoints)
-        self.channel = open_channel(url, cluster.folder.of_user(certificate), options)
+        credentials = TlsFiles(cluster.folder.of_user(certificate)).credentials()
+        self.channel = dial(grpc, "ipv4:" + ",".join(cluster.endpoints), credentials, options)
         self._rpcs = Rpcs(self.channel)
         self._password = password
         self._metadata: tuple[tuple[str, str], ...] = ()
