@@ -57,7 +57,7 @@ BEARER: Final = "Bearer "
 OK: Final = Status(Code.OK, "")
 CANCELED: Final = Status(Code.CANCELLED, "context canceled")
 
-log = logging.getLogger("kvstore.front.calls")
+log = logging.getLogger(__name__)
 
 
 class Timing:

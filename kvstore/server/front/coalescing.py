@@ -20,7 +20,7 @@ PING_ACK_DELAY_S: Final = 0.01
 """Longest delay of a PING's acknowledgement. Go's gRPC sends a PING and a window update for each
 response, unless its last PING is unacknowledged. So the delay avoids most of these frames."""
 
-log = logging.getLogger("kvstore.front.turn")
+log = logging.getLogger(__name__)
 
 
 class Flushable(Protocol):

@@ -51,7 +51,7 @@ has usually gone, but only a write would tell."""
 LINGER_S: Final = 2.0
 """Time for the client to close a connection after the server has half-closed it, seconds."""
 
-log = logging.getLogger("kvstore.front.http1")
+log = logging.getLogger(__name__)
 
 
 def origin_form(target: bytes) -> str:

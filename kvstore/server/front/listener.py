@@ -42,7 +42,7 @@ STOP_GRACE_S: Final = 1.0
 
 _POLL_S: Final = 0.01
 
-log = logging.getLogger("kvstore.front.listener")
+log = logging.getLogger(__name__)
 
 
 class ClientProtocol(Protocol):

@@ -39,7 +39,7 @@ CLIENT_HELLO: Final = 0x16
 
 _NOT_TLS: Final = "tls: first record does not look like a TLS handshake"
 
-log = logging.getLogger("kvstore.front.secure")
+log = logging.getLogger(__name__)
 
 
 class Door(asyncio.Protocol):

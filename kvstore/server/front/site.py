@@ -35,7 +35,7 @@ _NOT_POST: Final = Status(Code.INTERNAL, "gRPC requests must use the POST method
 CANCEL_WAIT_S: Final = 1.0
 """Time for cancelled tasks to end, seconds."""
 
-log = logging.getLogger("kvstore.front.site")
+log = logging.getLogger(__name__)
 
 
 @dataclass(frozen=True, slots=True)

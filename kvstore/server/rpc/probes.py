@@ -20,7 +20,7 @@ Check = Callable[[], Awaitable[str]]
 SUCCESS: Final = "success"
 FAILURE: Final = "error"
 
-log = logging.getLogger("kvstore.rpc.probes")
+log = logging.getLogger(__name__)
 
 
 @dataclass(slots=True)
