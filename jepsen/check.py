@@ -14,7 +14,7 @@ from jepsen import history
 from jepsen.chaos.judging import judge
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import HISTORY
-from jepsen.history import BadHistory, Op, Record
+from jepsen.history import BadHistory, CallCount, Op, Record
 from jepsen.options import output_file
 from jepsen.report import html
 from jepsen.report.terminal import summary
@@ -47,6 +47,13 @@ def main(arguments: Sequence[str]) -> int:
         return 2
     except (OSError, BadHistory, UnicodeDecodeError) as error:
         sys.stderr.write(f"{error}\n")
+        return 2
+    kinds = set(map(type, records))
+    if Op in kinds and CallCount not in kinds:
+        sys.stderr.write(
+            f"{file} has operations but not their calls, so refused calls cannot be checked;"
+            " record a new history with kvstore chaos\n"
+        )
         return 2
     return _check_history(records, file, options.report)
 

@@ -7,7 +7,7 @@ events, because checkers work on intervals and people read the file. Times are i
 since the start of the run: on one monotonic clock for real processes, in virtual time for the
 simulation.
 
-The file's first line may give the number of records. A file with fewer is refused, since a missing
+The file's first line gives the number of records. A file with fewer is refused, since a missing
 write would make a correct read look wrong.
 
 What an outcome allows you to conclude:
@@ -151,16 +151,19 @@ def write(path: Path, records: Iterable[Record]) -> None:
 
 def read(path: Path) -> Iterator[Record]:
     """Read a history file. Raises BadHistory, which names the line number."""
-    expected = found = 0
+    found = 0
     with path.open() as file:
-        for number, line in enumerate(file, 1):
-            if number == 1 and (header := _COUNT.fullmatch(line)):
-                expected = int(header[1])
-                continue
+        if not (header := _COUNT.fullmatch(file.readline())):
+            raise BadHistory(
+                f"{path}:1: the header with the number of records is missing, so the history may"
+                " be incomplete; record a new one with kvstore chaos"
+            )
+        expected = int(header[1])
+        for number, line in enumerate(file, 2):
             try:
                 yield decode(line)
             except BadHistory as error:
-                if expected and not line.endswith("\n"):
+                if not line.endswith("\n"):
                     break
                 raise BadHistory(f"{path}:{number}: {error}") from None
             found += 1

@@ -22,7 +22,7 @@ def judge(records: Sequence[Record], workloads: Sequence[Workload]) -> list[Verd
     """Run every checker that needs only the history, and return the verdicts."""
     ops = [record for record in records if isinstance(record, Op)]
     verdicts = [worth(records, workloads), monotonic.check(ops)]
-    if (of_calls := calls.check_calls(records)).checked:  # histories up to 0.9.0 have no calls
+    if (of_calls := calls.check_calls(records)).checked:  # a run without workloads has none
         verdicts.append(of_calls)
     if (of_terms := terms.check(records)).checked:  # not every server reports its terms
         verdicts.append(of_terms)

@@ -96,7 +96,7 @@ def details_of(op: Op) -> Details:
 
 
 def _timed_responses(op: Op) -> Iterator[tuple[int | None, int, list[Any]]]:
-    """Yield the time, header revision and events of each response. Old histories lack the times."""
+    """Yield the time, header revision and events of each response. Hunts record no times."""
     times = chain(details_of(op).times, repeat(None))
     for time, (header, events) in zip(times, op.result or (), strict=False):
         yield time, header, events

@@ -14,10 +14,12 @@ from jepsen.chaos.judging import judge
 from jepsen.chaos.recorder import Recorder
 from jepsen.chaos.runner import HISTORY
 from jepsen.check import main
-from jepsen.history import Op, Outcome, Record
+from jepsen.history import CallCount, Op, Outcome, Record
 from jepsen.report.terminal import summary
 from jepsen.workloads import WORKLOADS
 from kvstore.testing.recording.records import Fault
+
+CALLS = CallCount("KV/Txn", 0, 2005, sent=1, succeeded=1)
 
 
 def recorded() -> list[Record]:
@@ -28,7 +30,7 @@ def recorded() -> list[Record]:
         ops.append(op("write", number, start, None, revision))
         ops.append(op("read", None, start + 10, [number, revision], revision))
     ops.append(op("read", None, 2000, [59, 61], 61, client=-1))
-    return [*ops, Fault("kill", ["m0"], 5, 9, "", 1)]
+    return [*ops, Fault("kill", ["m0"], 5, 9, "", 1), CALLS]
 
 
 def op(f: str, value: Any, start: int, result: Any, revision: int, client: int = 0) -> Op:
@@ -51,6 +53,7 @@ def test_it_prints_the_summary_of_the_run(
     assert {v.checker for v in verdicts} == {
         "worth",
         "monotonic",
+        "calls",
         "durability",
         "linearizable",
         "revisions",
@@ -71,7 +74,7 @@ def test_it_prints_the_summary_of_the_run(
 )  # fmt: skip
 def test_the_exit_code_is_the_verdict(records: list[Record], code: int, tmp_path: Path) -> None:
     """1 for a lost write; 3 where too little was done to tell."""
-    history.write(tmp_path / "h.jsonl", records)
+    history.write(tmp_path / "h.jsonl", [*records, CALLS])
     assert main([str(tmp_path / "h.jsonl")]) == code
 
 
@@ -89,9 +92,9 @@ def test_what_is_no_history_is_refused_by_its_line(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "h.jsonl"
-    path.write_text('{"type":"op"}\n')
+    path.write_text('{"type":"history","records":1}\n{"type":"op"}\n')
     assert main([str(path)]) == 2
-    assert f"{path}:1" in capsys.readouterr().err
+    assert f"{path}:2" in capsys.readouterr().err
     assert main([str(tmp_path / "absent")]) == 2
 
 
@@ -106,9 +109,17 @@ def test_a_history_that_is_cut_anywhere_is_not_judged(tmp_path, capsys):
         assert "is truncated" in capsys.readouterr().err
 
 
-def test_a_history_of_an_earlier_release_has_no_count_and_is_still_judged(tmp_path):
-    (tmp_path / HISTORY).write_text("".join(f"{history.encode(r)}\n" for r in recorded()))
-    assert main([str(tmp_path)]) == 0
+@pytest.mark.parametrize("records", [[], recorded()])
+def test_a_history_without_its_header_is_refused(records, tmp_path, capsys):
+    (tmp_path / HISTORY).write_text("".join(f"{history.encode(r)}\n" for r in records))
+    assert main([str(tmp_path)]) == 2
+    assert "the header with the number of records is missing" in capsys.readouterr().err
+
+
+def test_a_history_without_its_calls_is_refused(tmp_path, capsys):
+    history.write(tmp_path / HISTORY, (each for each in recorded() if each is not CALLS))
+    assert main([str(tmp_path)]) == 2
+    assert "has operations but not their calls" in capsys.readouterr().err
 
 
 def test_a_history_that_could_not_be_written_to_its_end_leaves_no_file_of_that_name(tmp_path):

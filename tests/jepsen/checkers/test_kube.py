@@ -193,7 +193,7 @@ def test_each_fault_is_named(name: str) -> None:
     ],
 )
 @pytest.mark.parametrize(("details", "time"), [([{"times": [100, 200]}], 200), ([], 900)])
-def test_a_finding_has_the_time_of_its_response_or_in_an_old_history_of_its_streams_end(
+def test_a_finding_has_the_time_of_its_response_or_else_of_its_streams_end(
     events: list[Any], kinds: set[str], details: list[Any], time: int
 ) -> None:
     ops = scenario()[:LAST_LIST]
