@@ -71,10 +71,6 @@ class Calls:
     def revoke(self, lease_id: int) -> Any:
         return self.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease_id))
 
-    def time_to_live(self, lease_id: int, *, keys: bool = False) -> Any:
-        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
-        return self.call("Lease/LeaseTimeToLive", request)
-
     def member_list(self, *, linearizable: bool = True, timeout: float = DEFAULT_TIMEOUT) -> Any:
         request = rpc_pb2.MemberListRequest(linearizable=linearizable)
         return self.call("Cluster/MemberList", request, timeout)

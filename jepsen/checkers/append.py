@@ -36,7 +36,6 @@ SEARCH_BUDGET: Final = 2_000_000
 """Most edges examined to shorten cycles, which takes some seconds. Later cycles stay long."""
 
 APPEND = "append"
-READ = "r"
 WW = "ww"
 WR = "wr"
 RW = "rw"

@@ -1,6 +1,6 @@
 """Clusters of real processes for hunts and scenarios, and watches read at the caller's pace.
 
-Nothing here retries on its own, except `until_answered` and `refusal`: callers see each response as
+Nothing here retries on its own, except `until_answered`: callers see each response as
 it came.
 """
 
@@ -149,20 +149,6 @@ def until_answered(call: Callable[[], Any]) -> Any:
     return wait_until(attempt, PATIENCE_S, "an answer")[0]
 
 
-def refusal(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
-    """Return the code and text of a call's refusal. Retries while the member is unavailable."""
-
-    def attempt() -> tuple[grpc.StatusCode, str] | None:
-        try:
-            response = call()
-        except grpc.RpcError as error:
-            lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
-            return None if lost else (error.code(), error.details())
-        raise AssertionError(f"it was answered: {response}")
-
-    return wait_until(attempt, PATIENCE_S, "a refusal")
-
-
 class WatchCall:
     """A Watch stream whose responses are read only on demand, so a caller can read slowly."""
 
@@ -199,19 +185,6 @@ class WatchCall:
     def close(self) -> None:
         self._requests.put(None)
         self.call.cancel()
-
-    def events_until(self, revision: int) -> list[tuple[str, int]]:
-        """Return (type, revision) of all events, up to the first one at `revision` or later."""
-        events: list[tuple[str, int]] = []
-        while not events or events[-1][1] < revision:
-            response = self.next()
-            assert not response.canceled, response
-            events += events_of(response)
-        return events
-
-
-def events_of(response: Any) -> list[tuple[str, int]]:
-    return [("DELETE" if e.type else "PUT", e.kv.mod_revision) for e in response.events]
 
 
 @contextmanager

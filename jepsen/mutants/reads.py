@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from dataclasses import replace
 from typing import Any
 
 from jepsen.mutants.registry import Patches, Sim, aimed, mutant
@@ -18,7 +17,6 @@ CUT_OFF = Sim(
     pre_vote=False,
 )
 """A simulation with leaders that are unaware of being deposed, or of the latest commits."""
-FIVE = replace(CUT_OFF, members=5)
 STALE = ("stale read or write",)
 
 

@@ -159,11 +159,7 @@ def _numbers(text: str) -> frozenset[int]:
     return frozenset(map(int, filter(None, text.split(","))))
 
 
-def plans(arguments: Sequence[str]) -> list[Plan]:
-    return _plans(parser().parse_args(arguments))
-
-
-def _plans(options: argparse.Namespace) -> list[Plan]:
+def plans_of(options: argparse.Namespace) -> list[Plan]:
     first = Plan(
         options.start,
         members=options.members,
@@ -188,7 +184,7 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
 
 def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
-    chosen = _plans(options)
+    chosen = plans_of(options)
     with batch_mode():
         if options.trace or options.hash:
             return _show(chosen, trace=options.trace)

@@ -134,7 +134,7 @@ def _draw_large(plan: Plan) -> RandomConfig:
 def draw_flags(node: Node, random: Random) -> None:
     """Give a new member random flags.
 
-    Its election timeout stays in the range in which the minimum TTL is `node.MIN_TTL_S`.
+    Its election timeout stays in the range in which the minimum TTL is two seconds.
     """
     config = node.config
     gates = set(config.feature_gates)

@@ -27,6 +27,10 @@ from kvstore.server.rpc import auth, lanes, reader, snapshot
 from kvstore.server.scheduling import scheduler
 from kvstore.server.watch import stream, unsynced
 
+SKIPPED_NESTING = 500
+"""Nesting that the value of an unknown JSON field may always have. Python's parser sets the real
+limit, which depends on its version, and raises RecursionError before the stack is in danger."""
+
 PAGE = Path(__file__).parents[2] / "docs/reference/limits.md"
 
 _INTRODUCTION = """\
@@ -255,7 +259,7 @@ _GATEWAY: list[Row] = [
      "`InvalidArgument`"),
     ("Nesting depth of protobuf messages in JSON", json_in.MAX_NESTING, "", "`InvalidArgument`"),
     ("Nesting depth of arrays and objects in an unknown field",
-     f"{json_in.SKIPPED_NESTING} or more, depending on Python's version", "", "`InvalidArgument`"),
+     f"{SKIPPED_NESTING} or more, depending on Python's version", "", "`InvalidArgument`"),
     ("Concurrent unary calls per connection", app.CALLS_PER_CONNECTION, "", _WAITS),
     ("Time to send the headers", time(http1.HEADER_TIMEOUT_S), "", "Status 408"),
     ("Time for a response to begin after the client half-closes the connection",

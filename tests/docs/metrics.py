@@ -2,7 +2,49 @@
 
 from __future__ import annotations
 
-from kvstore.server.observability.metric_table import NOT_EXPOSED, SPECS
+from collections.abc import Mapping
+from typing import Final
+
+from kvstore.server.observability.metric_table import SPECS
+
+_NO_BBOLT: Final = (
+    "specific to bbolt; see `etcd_disk_backend_commit_duration_seconds` for LMDB's commit"
+)
+_NO_V2: Final = "this server has no v2 store"
+_NO_PROXY: Final = "this server has no gRPC proxy"
+_NEWER: Final = "new in etcd 3.7; this server reports version 3.6"
+_NO_SNAP_FILE: Final = "this server writes no .snap files; the database file is its snapshot"
+
+NOT_EXPOSED: Final[Mapping[str, str]] = {
+    "etcd_debugging_disk_backend_commit_rebalance_duration_seconds": _NO_BBOLT,
+    "etcd_debugging_disk_backend_commit_spill_duration_seconds": _NO_BBOLT,
+    "etcd_debugging_disk_backend_commit_write_duration_seconds": _NO_BBOLT,
+    "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds":
+        "included in `etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds`",
+    "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds": _NEWER,
+    "etcd_debugging_server_watch_send_loop_progress_duration_seconds": _NEWER,
+    "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds": _NEWER,
+    "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds": _NEWER,
+    "etcd_debugging_snap_save_marshalling_duration_seconds": _NO_SNAP_FILE,
+    "etcd_debugging_snap_save_total_duration_seconds": _NO_SNAP_FILE,
+    "etcd_snap_fsync_duration_seconds": _NO_SNAP_FILE,
+    "etcd_debugging_store_expires_total": _NO_V2,
+    "etcd_debugging_store_reads_failed_total": _NO_V2,
+    "etcd_debugging_store_reads_total": _NO_V2,
+    "etcd_debugging_store_watch_requests_total": _NO_V2,
+    "etcd_debugging_store_watchers": _NO_V2,
+    "etcd_debugging_store_writes_failed_total": _NO_V2,
+    "etcd_debugging_store_writes_total": _NO_V2,
+    "etcd_grpc_proxy_cache_hits_total": _NO_PROXY,
+    "etcd_grpc_proxy_cache_keys_total": _NO_PROXY,
+    "etcd_grpc_proxy_cache_misses_total": _NO_PROXY,
+    "etcd_grpc_proxy_events_coalescing_total": _NO_PROXY,
+    "etcd_grpc_proxy_watchers_coalescing_total": _NO_PROXY,
+    "etcd_server_go_version": "this server does not use Go",
+    "go_*": "this server does not use Go",
+    "up": "Prometheus generates it for each scrape",
+}  # fmt: skip
+"""Metrics of etcd's current server that /metrics does not expose, with the reasons."""
 
 _PAGE = """\
 # Metrics

@@ -27,6 +27,10 @@ class Calls(client.Calls):
         metadata = (("hasleader", "true"),)
         return self.rpcs[name](request, timeout=DEFAULT_TIMEOUT, metadata=metadata)
 
+    def time_to_live(self, lease_id: int, *, keys: bool = False) -> Any:
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=lease_id, keys=keys)
+        return self.call("Lease/LeaseTimeToLive", request)
+
     def downgrade(self, action: int, version: str = "") -> Any:
         """Maintenance.Downgrade; action 0 VALIDATE, 1 ENABLE, 2 CANCEL, or any other number."""
         fields: dict[str, Any] = {"action": action, "version": version}

@@ -17,10 +17,10 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply.admission import admit_txn
 from kvstore.server.apply.checks import MAX_TXN_OPS, check_delete_range, check_put, check_range
 from kvstore.server.apply.operations import (
-    apply_delete_keys,
-    apply_delete_range,
     apply_put,
-    range_body,
+    delete_keys_in,
+    delete_range_steps,
+    range_response_steps,
     run_to_end,
 )
 from kvstore.server.apply.txn import (
@@ -29,6 +29,7 @@ from kvstore.server.apply.txn import (
 )
 from kvstore.server.config.config import Config
 from kvstore.server.lease.lessor import Lessor
+from kvstore.server.mvcc.steps import drain
 from kvstore.server.mvcc.store import Event, Store
 from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.backend.lmdb import LmdbBackend
@@ -75,7 +76,7 @@ class KvMember:
     ) -> rpc_pb2.DeleteRangeResponse:
         request = rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end, prev_kv=prev_kv)
         check_delete_range(request)
-        response = apply_delete_range(self.store, self.lessor, request)
+        response = run_to_end(delete_range_steps(self.store, self.lessor, request, answered=True))
         return _response(rpc_pb2.DeleteRangeResponse, response)
 
     def range(self, key: bytes, range_end: bytes = b"", **fields: int) -> rpc_pb2.RangeResponse:
@@ -83,7 +84,8 @@ class KvMember:
 
     def ask(self, request: rpc_pb2.RangeRequest) -> rpc_pb2.RangeResponse:
         check_range(request)
-        return _response(rpc_pb2.RangeResponse, range_body(self.store, request))
+        response = run_to_end(range_response_steps(self.store, request))
+        return _response(rpc_pb2.RangeResponse, response)
 
     def keys(self, **fields: int) -> list[bytes]:
         return [found.key for found in self.range(ALL, ALL, **fields).kvs]
@@ -112,7 +114,10 @@ class KvMember:
         self.lessor.grant(lease, 60, 0.0)
 
     def revoke(self, lease: int) -> int:
-        return apply_delete_keys(self.store, self.lessor, self.lessor.revoke(lease))
+        keys = self.lessor.revoke(lease)
+        txn = self.store.begin()
+        drain(delete_keys_in(txn, self.store, self.lessor, keys))
+        return txn.commit()
 
     def compact(self, revision: int) -> None:
         """Compact and finish the physical removal."""

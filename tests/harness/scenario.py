@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
+from jepsen.sim.cli import parser, plans_of
 from jepsen.sim.plan import Plan
 from jepsen.sim.simulator import Simulation
 from kvstore.api.errors import (
@@ -19,6 +20,11 @@ from kvstore.testing.world.random_config import RandomConfig
 
 SCENARIOS: list[Scenario] = []
 """The scenarios that the running test has created."""
+
+
+def plans(arguments: list[str]) -> list[Plan]:
+    """Return the plans of a command line of ``python -m jepsen sim``."""
+    return plans_of(parser().parse_args(arguments))
 
 
 class Scenario:

@@ -17,6 +17,9 @@ from tests.harness.scenario import Scenario
 
 LONG_S = 600
 
+MIN_TTL_S = 2
+"""The shortest TTL that a simulated member grants."""
+
 
 def grant(scenario: Scenario, lease_id: int, ttl: int = LONG_S) -> None:
     responses: list[Result] = []

@@ -7,11 +7,12 @@ import pytest
 from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import ELECTION_S, MIN_TTL_S
+from kvstore.testing.world.node import ELECTION_S
 from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
 from tests.harness import scenario_requests
 from tests.harness.sampling import rest_long
 from tests.harness.scenario import Scenario
+from tests.harness.scenario_leases import MIN_TTL_S
 from tests.harness.scenario_requests import (
     begin_renewal,
     grant,

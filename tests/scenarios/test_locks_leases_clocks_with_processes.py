@@ -6,6 +6,7 @@ import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import Any
 
 import grpc
 
@@ -26,6 +27,10 @@ def guarded_put(client: Client, lock: tuple[bytes, int], key: bytes, value: byte
     name, created = lock
     guard = rpc_pb2.Compare(key=name, target=rpc_pb2.Compare.CREATE, create_revision=created)
     return bool(client.txn([guard], [put_op(key, value)]).succeeded)
+
+
+def time_to_live(client: Client, lease: int) -> Any:
+    return client.call("Lease/LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True))
 
 
 def granted(client: Client, name: bytes, ttl: int) -> tuple[bytes, int]:
@@ -111,7 +116,7 @@ def test_scenario_14239_members_agree_on_leases_with_negative_ids(three: Process
         there = three.client(number).call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
         assert set(leases[1:]) <= {lease.ID for lease in there.leases}
         assert -1 not in {lease.ID for lease in there.leases}
-        keys = three.client(number).time_to_live(leases[1], keys=True).keys
+        keys = time_to_live(three.client(number), leases[1]).keys
         assert list(keys) == [b"negative/%d" % leases[1]]
     assert three.same_hash()
 
@@ -133,7 +138,7 @@ def test_scenario_8_a_wall_clock_that_jumps_by_a_day_changes_nothing(tmp_path: P
             since = time.monotonic()
             short = client.grant(1)
             client.put(b"short", b"", lease=short.ID)
-            assert 600 - 120 < client.time_to_live(long).TTL <= 600
+            assert 600 - 120 < time_to_live(client, long).TTL <= 600
             # Time passes as ever: by as much as this lease lasts.
             wait_until(lambda: not client.get(b"short").kvs, PATIENCE_S, "the lease has ended")
             assert time.monotonic() - since >= short.TTL
@@ -144,4 +149,4 @@ def test_scenario_8_a_wall_clock_that_jumps_by_a_day_changes_nothing(tmp_path: P
             cluster.client(restarted).put(b"after/%d" % number)
         assert cluster.same_hash()
         assert client.get(b"long").kvs[0].lease == long
-        assert 600 - 120 < client.time_to_live(long).TTL <= 600
+        assert 600 - 120 < time_to_live(client, long).TTL <= 600

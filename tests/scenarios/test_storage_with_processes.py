@@ -5,20 +5,22 @@ from __future__ import annotations
 import os
 import resource
 import shutil
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from random import Random
+from typing import Any
 
 import grpc
 import pytest
 
-from jepsen.hunts.processes import PATIENCE_S, Processes, refusal, watch_call
+from jepsen.hunts.processes import PATIENCE_S, Processes, watch_call
 from jepsen.power import disk
 from jepsen.power.disk import PowerDisk
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.process import FATAL_EXIT
 from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import put_op
+from tests.scenarios.watches import events_until
 
 KILLS = 3
 CUTS = 4
@@ -31,6 +33,20 @@ SNAPSHOTS_RECEIVED = "etcd_network_snapshot_receive_success"
 LIMIT = 1 << 20
 """Bytes into a file from which on writes fail: beyond the server's own messages."""
 VALUE = 10_000
+
+
+def refusal(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
+    """Return the code and text of a call's refusal. Retries while the member is unavailable."""
+
+    def attempt() -> tuple[grpc.StatusCode, str] | None:
+        try:
+            response = call()
+        except grpc.RpcError as error:
+            lost = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+            return None if lost else (error.code(), error.details())
+        raise AssertionError(f"it was answered: {response}")
+
+    return wait_until(attempt, PATIENCE_S, "a refusal")
 
 
 def test_scenarios_19179_17780_a_member_killed_while_it_compacts(one: Processes) -> None:
@@ -50,7 +66,7 @@ def test_scenarios_19179_17780_a_member_killed_while_it_compacts(one: Processes)
     assert written == deleted + 1
     with watch_call(client) as watch:
         watch.ask(b"watched/", deleted)
-        assert watch.events_until(written) == [("DELETE", deleted), ("PUT", written)]
+        assert events_until(watch, written) == [("DELETE", deleted), ("PUT", written)]
     assert client.get(b"gone/", range_end=b"gone0").count == 0
 
 

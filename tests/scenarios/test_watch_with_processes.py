@@ -8,9 +8,10 @@ from functools import partial
 
 import grpc
 
-from jepsen.hunts.processes import PATIENCE_S, Processes, events_of, watch_call
+from jepsen.hunts.processes import PATIENCE_S, Processes, watch_call
 from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
+from tests.scenarios.watches import events_of, events_until
 
 WRITES = 400
 SOON = 20
@@ -40,7 +41,7 @@ def test_scenario_20693_a_negative_revision_harms_no_other_watch(three: Processe
         assert response.watch_id == good.watch_id
         assert events_of(response)[0][1] == first
         if events_of(response)[-1][1] < last:
-            watch.events_until(last)
+            events_until(watch, last)
 
 
 def test_scenarios_20221_15271_watches_of_a_member_brought_back_by_a_snapshot(
@@ -139,7 +140,7 @@ def test_scenario_18089_a_delete_at_the_compact_revision_is_seen(three: Processe
         three.wait_revision(number, written)
         with watch_call(three.client(number)) as watch:
             watch.ask(b"compacted/", deleted)
-            assert watch.events_until(written) == [("DELETE", deleted), ("PUT", written)]
+            assert events_until(watch, written) == [("DELETE", deleted), ("PUT", written)]
         try:
             with watch_call(three.client(number)) as watch:
                 watch.ask(b"compacted/", deleted - 1)

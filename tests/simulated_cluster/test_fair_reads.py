@@ -29,7 +29,7 @@ from kvstore.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from kvstore.server.apply.operations import apply_delete_range
+from kvstore.server.apply.operations import delete_range_steps, run_to_end
 from kvstore.server.auth.checks import RULES
 from kvstore.server.front.calls import Call, Plan
 from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
@@ -216,7 +216,8 @@ def test_an_election_never_names_a_leader_that_went_while_its_read_waited() -> N
     scenario.run(1.0)
 
     def delete_after_the_search() -> None:
-        apply_delete_range(applier.store, applier.lessor, DeleteRangeRequest(key=b"e/1"))
+        request = DeleteRangeRequest(key=b"e/1")
+        run_to_end(delete_range_steps(applier.store, applier.lessor, request, answered=True))
 
     scenario.after_each_slice(delete_after_the_search)
     client.backed_up = False

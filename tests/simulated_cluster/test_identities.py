@@ -6,13 +6,12 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen.sim.cli import plans
 from jepsen.sim.simulator import Simulation
 from kvstore.pb.rpc_pb2 import MemberAddRequest
 from kvstore.server.bootstrap import identity_file
 from kvstore.testing.world.random_config import RandomConfig
 from raft import untagged
-from tests.harness.scenario import Scenario
+from tests.harness.scenario import Scenario, plans
 from tests.harness.scenario_requests import call, put
 
 SMALL = ("--seeds=1", "--members=3", "--chaos=2", "--plain", "--no-changes", "--no-files")

@@ -7,11 +7,11 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.lease.lessor import EXPIRED_LIMIT
 from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import ELECTION_S, MIN_TTL_S
+from kvstore.testing.world.node import ELECTION_S
 from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
 from kvstore.testing.world.random_config import TICK_S
 from tests.harness.scenario import Scenario
-from tests.harness.scenario_leases import LONG_S, KeepAlive, grant, grant_many, renew
+from tests.harness.scenario_leases import LONG_S, MIN_TTL_S, KeepAlive, grant, grant_many, renew
 
 
 @pytest.fixture(params=range(3))

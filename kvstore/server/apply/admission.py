@@ -37,7 +37,7 @@ def admit_txn(request: TxnRequest, index: KeyIndex, max_ops: int, max_keys: int)
         max_keys: `--max-txn-keys`; 0 means no limit. See `count_keys` for what counts.
 
     Raises:
-        EtcdError: the errors of `check_txn`; otherwise TOO_MANY_KEYS.
+        EtcdError: the errors of `analyze_txn`; otherwise TOO_MANY_KEYS.
     """
     read_only, serializable, operations, intervals = analyze_txn(request, max_ops)
     # Skip the count if the limit cannot be reached even when every interval covers all keys.

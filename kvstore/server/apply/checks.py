@@ -72,23 +72,17 @@ def check_op_count(request: TxnRequest, max_txn_ops: int) -> None:
         raise EtcdError(errors.TOO_MANY_OPS)
 
 
-def check_txn(request: TxnRequest, max_txn_ops: int = MAX_TXN_OPS) -> None:
-    """Check both branches and all nested transactions (TXN-09..13).
-
-    Raises:
-        EtcdError: TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an operation without a request),
-            DUPLICATE_KEY, and the errors of the checks for single operations.
-    """
-    analyze_txn(request, max_txn_ops)
-
-
 def analyze_txn(request: TxnRequest, max_txn_ops: int) -> tuple[bool, bool, int, int]:
-    """Check a transaction as `check_txn` does, and return its properties.
+    """Check both branches and all nested transactions (TXN-09..13), and return the properties.
 
     Returns:
         Whether it is read-only (TXN-21, TXN-23); whether it is serializable (TXN-22); the number of
         its operations and compares; and how many of its compares and ranges have a `range_end`.
         Both numbers include nested transactions.
+
+    Raises:
+        EtcdError: TOO_MANY_OPS, EMPTY_KEY, KEY_NOT_FOUND (an operation without a request),
+            DUPLICATE_KEY, and the errors of the checks for single operations.
     """
     limit = max_operations(max_txn_ops)
     left, intervals, serializable, then, otherwise = _walk(request, max_txn_ops, limit)

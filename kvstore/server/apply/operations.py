@@ -51,11 +51,6 @@ def run_to_end(steps: Steps[Pieces]) -> Response:
     return revision, b"".join(pieces)
 
 
-def range_body(store: Store, request: RangeRequest, room: ResponseBudget | None = None) -> Response:
-    """Answer a Range without pausing. Raises the errors of `range_body_steps`."""
-    return drain(range_body_steps(store, request, room))
-
-
 def range_body_steps(
     store: Store, request: RangeRequest, room: ResponseBudget | None = None
 ) -> Steps[Response]:
@@ -231,21 +226,16 @@ def put_in(
     return body
 
 
-def apply_delete_range(
-    store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool = True
-) -> Response:
+def delete_range_steps(
+    store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
+) -> Steps[Pieces]:
     """Delete an interval in one revision. An empty one creates no revision (DEL-02).
+
+    Nothing else may write between the steps.
 
     Raises:
         EtcdError: RESPONSE_TOO_LARGE, after the deletion.
     """
-    return run_to_end(delete_range_steps(store, lessor, request, answered))
-
-
-def delete_range_steps(
-    store: Store, lessor: Lessor, request: DeleteRangeRequest, answered: bool
-) -> Steps[Pieces]:
-    """Like `apply_delete_range`, but in steps. Nothing else may write between the steps."""
     txn = store.begin()
     budget = response_budget(answered)
     pieces = yield from delete_range_in(
@@ -313,25 +303,15 @@ def _delete(txn: WriteTxn, lessor: Lessor, keys: Sequence[bytes]) -> None:
     lessor.detach_many(keys)
 
 
-def apply_delete_keys(store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]) -> int:
-    """Delete the keys of a revoked lease in one revision, in the given order (LSE-12).
+def delete_keys_in(
+    txn: WriteTxn, store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
+) -> Steps[None]:
+    """Delete the keys of a revoked lease in an open transaction, in the given order (LSE-12).
 
     Args:
         sorted_keys: ascending, so that all members assign the same sub-revisions. Missing keys are
             skipped.
-
-    Returns:
-        The new revision, or the unchanged one if nothing was deleted.
     """
-    txn = store.begin()
-    drain(delete_keys_in(txn, store, lessor, sorted_keys))
-    return txn.commit()
-
-
-def delete_keys_in(
-    txn: WriteTxn, store: Store, lessor: Lessor, sorted_keys: Iterable[bytes]
-) -> Steps[None]:
-    """Do `apply_delete_keys` in steps, in an open transaction."""
     records = store.index.records
     remaining_keys = iter(sorted_keys)
     max_keys = store.slice_keys // DELETE_COST or 1

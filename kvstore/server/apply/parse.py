@@ -48,7 +48,7 @@ def parse_txn(data: bytes, max_txn_ops: int = MAX_TXN_OPS) -> TxnRequest:
 
     Raises:
         EtcdError: TOO_MANY_OPS. A short request, or one slightly above the limit, can pass;
-            `check_txn` refuses those.
+            `analyze_txn` refuses those.
         DecodeError: the bytes are not a transaction.
     """
     if len(data) > LONG_TXN_BYTES:

@@ -34,7 +34,7 @@ from kvstore.server.apply.operations import (
 from kvstore.server.apply.ports import Lessor
 from kvstore.server.mvcc.keyvalue import varint
 from kvstore.server.mvcc.range import ResponseBudget
-from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps, join_steps
+from kvstore.server.mvcc.steps import SLICE_BYTES, SLICE_KEYS, Slice, Steps
 from kvstore.server.mvcc.store import Store, WriteTxn
 
 SUCCEEDED = b"\x10\x01"
@@ -68,18 +68,6 @@ def is_read_only_txn(request: TxnRequest) -> bool:
     )
 
 
-def is_serializable_txn(request: TxnRequest) -> bool:
-    """Return whether a read-only transaction may be answered from local state.
-
-    This holds if it has operations and all are serializable Ranges. Unlike in etcd, a transaction
-    with only compares is linearizable (TXN-22).
-    """
-    ops = [*request.success, *request.failure]
-    return bool(ops) and all(
-        op.WhichOneof("request") == "request_range" and op.request_range.serializable for op in ops
-    )
-
-
 def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool = True) -> Response:
     """Run a transaction.
 
@@ -108,25 +96,14 @@ def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool)
     return finish(txn, budget, answered), pieces
 
 
-def read_only_txn_body(store: Store, request: TxnRequest) -> Response:
-    """Run a transaction that satisfies `is_read_only_txn`, without pausing. Raises EtcdError."""
-    return run_to_end(read_only_response_steps(store, request))
-
-
-def read_only_txn_steps(store: Store, request: TxnRequest) -> Steps[Response]:
+def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
     """Run a transaction that satisfies `is_read_only_txn`, in slices (see `mvcc.steps`).
 
-    All compares and reads see the same revision (TXN-25).
+    All compares and reads see the same revision (TXN-25). The body is returned in pieces.
 
     Raises:
         EtcdError: FUTURE_REV, COMPACTED or RESPONSE_TOO_LARGE.
     """
-    revision, pieces = yield from read_only_response_steps(store, request)
-    return revision, (yield from join_steps(pieces))
-
-
-def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:
-    """Like `read_only_txn_steps`, but return the body in pieces."""
     now = store.revision
     work = Slice()
     budget = ResponseBudget(MAX_RESPONSE_BYTES)

@@ -6,7 +6,6 @@ The connection is read while a response is under way, so a client that leaves is
 from __future__ import annotations
 
 import asyncio
-import logging
 import math
 import time
 from collections.abc import Iterable
@@ -50,8 +49,6 @@ has usually gone, but only a write would tell."""
 
 LINGER_S: Final = 2.0
 """Time for the client to close a connection after the server has half-closed it, seconds."""
-
-log = logging.getLogger(__name__)
 
 
 def origin_form(target: bytes) -> str:

@@ -28,10 +28,6 @@ from kvstore.pb.fields import is_repeated
 MAX_NESTING: Final = 100
 """Deepest nesting of messages; protobuf's own decoder has the same limit."""
 
-SKIPPED_NESTING: Final = 500
-"""Nesting that the value of an unknown field may always have. Python's parser sets the real limit,
-which depends on its version, and raises RecursionError before the stack is in danger."""
-
 MAX_NUMBER_CHARS: Final = 100
 """Longest text of an integer; a longer one is out of range or padded with zeros."""
 

@@ -67,7 +67,6 @@ COMPACT_BATCH = 20
 COMPACT_PAUSE_S = 0.1
 ELECTION_S = TICK_S * ELECTION_TICKS
 REQUEST_TIMEOUT_S = 2.0
-MIN_TTL_S = 2
 COMMIT_INTERVALS_S = (0.1, 0.1, 1.0)
 """Backend commit intervals to draw from. A long interval keeps many writes uncommitted."""
 COMMIT_S = 0.002

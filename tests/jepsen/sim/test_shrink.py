@@ -7,11 +7,12 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen.sim.cli import main, plans, run_one
+from jepsen.sim.cli import main, run_one
 from jepsen.sim.plan import Plan
 from jepsen.sim.shrink import Failed, shrink
 from kvstore.server.node.member import Member
 from kvstore.server.node.reads import ReadDone
+from tests.harness.scenario import plans
 
 WHOLE = Plan(7, members=5, clients=6, watchers=4, chaos_s=20.0, changes=True)
 

@@ -11,7 +11,7 @@ from kvstore.api.errors import EtcdError, Status
 from kvstore.pb.rpc_pb2 import RangeRequest, RequestOp, TxnRequest
 from kvstore.server.apply.admission import Admitted, admit_txn
 from kvstore.server.apply.checks import check_delete_range, check_put, check_range
-from kvstore.server.apply.txn import is_read_only_txn, is_serializable_txn
+from kvstore.server.apply.txn import is_read_only_txn
 from kvstore.server.mvcc.index import KeyIndex
 from tests.server.apply.naive_duplicates import naive
 
@@ -106,7 +106,9 @@ def model(txn: TxnRequest, max_ops: int, max_keys: int) -> Admitted:
     if max_keys and keys_of(txn, with_ranges=not read_only) > max_keys:
         raise EtcdError(errors.TOO_MANY_KEYS)
     operations = sum(len(t.compare) + len(t.success) + len(t.failure) for t in levels(txn))
-    return Admitted(read_only, is_serializable_txn(txn), operations)
+    ops = [*txn.success, *txn.failure]
+    serializable = read_only and bool(ops) and all(op.request_range.serializable for op in ops)
+    return Admitted(read_only, serializable, operations)
 
 
 def test_admission_agrees_with_the_model() -> None:

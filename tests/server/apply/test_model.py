@@ -14,7 +14,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.server.apply.checks import check_txn
+from kvstore.server.apply.checks import MAX_TXN_OPS, analyze_txn
 from kvstore.server.mvcc import index as index_module
 from kvstore.server.mvcc.hash import crc32c
 from kvstore.server.mvcc.keyvalue import TOMBSTONE_KEY_SIZE, decode_revision_key
@@ -156,7 +156,7 @@ class MemberAgainstModel(RuleBasedStateMachine):
     @rule(request=txns())
     def txn(self, request: rpc_pb2.TxnRequest) -> None:
         try:
-            check_txn(request)
+            analyze_txn(request, MAX_TXN_OPS)
         except EtcdError:
             return  # The checks have tests of their own; the model does not know them.
         assert outcome_of(self.member.run, request) == outcome_of(self.model.txn, request)

@@ -7,7 +7,7 @@ from google.protobuf.message import DecodeError
 
 from kvstore.api.errors import TOO_MANY_OPS, EtcdError
 from kvstore.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
-from kvstore.server.apply.checks import MAX_NESTED_OPS, MAX_TXN_OPS, check_txn
+from kvstore.server.apply.checks import MAX_NESTED_OPS, MAX_TXN_OPS, analyze_txn
 from kvstore.server.apply.parse import LONG_TXN_BYTES, parse_txn
 from kvstore.server.mvcc.keyvalue import length_delimited
 
@@ -46,7 +46,7 @@ def test_what_the_checks_allow_is_parsed(size: int) -> None:
     inner = TxnRequest(compare=[Compare(key=b"a")] * 37, success=[leaf] * 37)
     large = RequestOp(request_put=PutRequest(key=b"k", value=bytes(size)))
     request = TxnRequest(success=[RequestOp(request_txn=inner)] * 65 + [large])
-    check_txn(request)
+    analyze_txn(request, MAX_TXN_OPS)
     assert parse_txn(request.SerializeToString()) == request
 
 

@@ -15,7 +15,7 @@ from kvstore.pb.rpc_pb2 import (
     TxnResponse,
 )
 from kvstore.server.apply.operations import range_body_steps
-from kvstore.server.apply.txn import read_only_txn_steps
+from kvstore.server.apply.txn import read_only_response_steps
 from kvstore.server.mvcc import index as index_module
 from kvstore.server.mvcc.hash import hash_backend_steps, hash_kv_steps
 from kvstore.server.mvcc.range import range_steps
@@ -132,9 +132,9 @@ def test_a_transaction_of_long_ranges_is_of_one_instant(member: KvMember) -> Non
     compare = Compare(key=b"00000", target=Compare.VALUE, value=b"newer")
     ops = [RequestOp(request_range=request) for request in ranges]
     expected = [member.ask(request) for request in ranges]
-    steps = read_only_txn_steps(member.store, TxnRequest(compare=[compare], success=ops))
-    revision, body, pauses = run(member, steps)
-    response = TxnResponse.FromString(body)
+    steps = read_only_response_steps(member.store, TxnRequest(compare=[compare], success=ops))
+    revision, pieces, pauses = run(member, steps)
+    response = TxnResponse.FromString(b"".join(pieces))
     assert (revision, response.succeeded) == (now, True)
     assert [answer.response_range for answer in response.responses] == expected
     assert pauses > len(ranges)
@@ -147,7 +147,7 @@ def test_gets_of_a_transaction_pause_between_big_values(
 ) -> None:
     member.put(b"key", bytes(size // 2))
     request = TxnRequest(success=[RequestOp(request_range=RangeRequest(key=b"key"))] * 8)
-    assert len(list(read_only_txn_steps(member.store, request))) == pauses
+    assert len(list(read_only_response_steps(member.store, request))) == pauses
 
 
 def test_big_values_end_a_slice_early(member: KvMember) -> None:

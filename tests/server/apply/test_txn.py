@@ -9,8 +9,8 @@ from kvstore.api.errors import EtcdError, Status
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 from kvstore.server.apply import operations
-from kvstore.server.apply.checks import MAX_NESTED_OPS, MAX_TXN_OPS, check_txn
-from kvstore.server.apply.txn import is_read_only_txn, is_serializable_txn
+from kvstore.server.apply.checks import MAX_NESTED_OPS, MAX_TXN_OPS, analyze_txn
+from kvstore.server.apply.txn import is_read_only_txn
 from kvstore.server.mvcc.keyvalue import encode_key_value, mod_revision_field, revision_key
 from kvstore.server.mvcc.store import PUT
 from kvstore.server.storage.backend.contract import REVISIONS
@@ -272,15 +272,15 @@ def test_op_count_limit(member: KvMember) -> None:
 def test_nested_txn_has_the_rest_of_the_budget() -> None:
     """TXN-11: the parent's budget minus the parent's maximum."""
     inner = txn_op(success=[range_op(b"a"), range_op(b"b")])
-    check_txn(TxnRequest(success=[inner]), 3)
-    check_txn(TxnRequest(success=[inner, range_op(b"c")]), 4)
+    analyze_txn(TxnRequest(success=[inner]), 3)
+    analyze_txn(TxnRequest(success=[inner, range_op(b"c")]), 4)
     for request, budget in (
         (TxnRequest(success=[inner]), 2),
         (TxnRequest(success=[inner, range_op(b"c")]), 3),
         (TxnRequest(failure=[inner], compare=[Compare(key=b"a")] * 2), 3),
     ):
         with pytest.raises(EtcdError) as refused:
-            check_txn(request, budget)
+            analyze_txn(request, budget)
         assert refused.value.status is errors.TOO_MANY_OPS
 
 
@@ -305,7 +305,7 @@ def test_nested_txns_within_the_budget_are_carried_out(member: KvMember) -> None
 
 def test_all_nested_operations_together_are_limited(member: KvMember) -> None:
     """TXN-11: what the levels' budgets alone would let grow without end is refused."""
-    check_txn(nested([9, 22, 22]))
+    analyze_txn(nested([9, 22, 22]), MAX_TXN_OPS)
     guarded = txn_op([Compare(key=b"a")] * 64, [range_op(b"a")] * 20)
     for request in (
         nested([10, 22, 22]),
@@ -314,14 +314,14 @@ def test_all_nested_operations_together_are_limited(member: KvMember) -> None:
         TxnRequest(success=[guarded] * 64),
     ):
         with pytest.raises(EtcdError) as refused:
-            check_txn(request)
+            analyze_txn(request, MAX_TXN_OPS)
         assert refused.value.status is errors.TOO_MANY_OPS
 
 
 def test_a_flat_txn_may_fill_its_three_lists() -> None:
     """TXN-11: whatever `--max-txn-ops` says."""
     ops, compares = [range_op(b"a")] * MAX_NESTED_OPS, [Compare(key=b"a")] * MAX_NESTED_OPS
-    check_txn(TxnRequest(success=ops, failure=ops, compare=compares), MAX_NESTED_OPS)
+    analyze_txn(TxnRequest(success=ops, failure=ops, compare=compares), MAX_NESTED_OPS)
 
 
 def test_op_without_a_request_is_refused(member: KvMember) -> None:
@@ -482,11 +482,16 @@ def test_read_only_is_ranges_only_in_both_branches() -> None:
 
 def test_serializable_needs_all_ranges_and_at_least_one() -> None:
     """TXN-21, TXN-22: compares alone are served linearizable."""
+
+    def is_serializable(request: TxnRequest) -> bool:
+        _, serializable, _, _ = analyze_txn(request, MAX_TXN_OPS)
+        return serializable
+
     local, fresh = range_op(b"a", serializable=True), range_op(b"a")
-    assert is_serializable_txn(TxnRequest(success=[local], failure=[local]))
-    assert not is_serializable_txn(TxnRequest(success=[local], failure=[fresh]))
-    assert not is_serializable_txn(TxnRequest(compare=[Compare(key=b"a")]))
-    assert not is_serializable_txn(TxnRequest(success=[local, put_op(b"a")]))
+    assert is_serializable(TxnRequest(success=[local], failure=[local]))
+    assert not is_serializable(TxnRequest(success=[local], failure=[fresh]))
+    assert not is_serializable(TxnRequest(compare=[Compare(key=b"a")]))
+    assert not is_serializable(TxnRequest(success=[local, put_op(b"a")]))
 
 
 def test_inner_ranges_follow_the_rules_of_range(member: KvMember) -> None:

@@ -17,12 +17,12 @@ from kvstore.pb._pool import POOL
 from kvstore.server.gateway.json_in import (
     MAX_NESTING,
     MAX_NUMBER_CHARS,
-    SKIPPED_NESTING,
     BadJson,
     decode,
 )
 from kvstore.server.gateway.json_out import encode
 from kvstore.server.gateway.routes import ROUTES
+from tests.docs.limits import SKIPPED_NESTING
 from tests.server.gateway.messages import any_message
 
 

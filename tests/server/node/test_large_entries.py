@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.api.errors import OUTCOME_UNKNOWN, REQUEST_TOO_MANY_REQUESTS, EtcdError
 from kvstore.pb import rpc_pb2 as pb
-from kvstore.server.apply.operations import range_body
-from kvstore.server.apply.txn import read_only_txn_body
+from kvstore.server.apply.operations import range_response_steps, run_to_end
+from kvstore.server.apply.txn import read_only_response_steps
 from kvstore.server.front.messages import unframed
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import RENEW_EXPIRED
@@ -113,8 +113,11 @@ class Scenario:
         store = self.store
         return (
             self.member.applied_index,
-            [range_body(store, read) for read in READS],
-            [read_only_txn_body(store, pb.TxnRequest(compare=[one])) for one in COMPARES],
+            [run_to_end(range_response_steps(store, read)) for read in READS],
+            [
+                run_to_end(read_only_response_steps(store, pb.TxnRequest(compare=[one])))
+                for one in COMPARES
+            ],
             [(created(store, key), modified(store, key)) for key in (*KEYS, b"k00a")],
             drain(first_created_steps(store, b"k", b"l")),
             store.hash_kv(0),

@@ -12,7 +12,8 @@ from typing import NamedTuple
 import pytest
 
 from kvstore.server.histogram import exponential
-from kvstore.server.observability.metric_table import NOT_EXPOSED, SPECS
+from kvstore.server.observability.metric_table import SPECS
+from tests.docs.metrics import NOT_EXPOSED
 
 LINES = Path(__file__).with_name("etcd_metrics.txt").read_text().splitlines()[1:]
 

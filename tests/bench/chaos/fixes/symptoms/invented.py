@@ -9,7 +9,14 @@ import grpc
 
 from jepsen.client import Client
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered, watch_call
-from kvstore.pb.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvstore.pb.rpc_pb2 import (
+    Compare,
+    LeaseTimeToLiveRequest,
+    PutRequest,
+    RangeRequest,
+    RequestOp,
+    TxnRequest,
+)
 from kvstore.testing.launch.processes import wait_until
 from tests.bench.chaos.fixes import variants
 from tests.bench.chaos.fixes.symptoms.stage import NEVER_S, SHORT_LOG, Stage, error_of, shorten_log
@@ -129,7 +136,8 @@ def deletion_misses_the_commit_in_flight(stage: Stage) -> bool:
     cluster.stop(0)
     cluster.program = stage.program()
     cluster.start(0)
-    return bool(until_answered(lambda: client.time_to_live(lease)).TTL > 0)
+    request = LeaseTimeToLiveRequest(ID=lease)
+    return bool(until_answered(lambda: client.call("Lease/LeaseTimeToLive", request)).TTL > 0)
 
 
 def compaction_misaligns_sub_revisions(stage: Stage) -> bool:

@@ -6,7 +6,7 @@ import signal
 import time
 
 from jepsen.hunts.processes import PATIENCE_S, until_answered
-from kvstore.pb.rpc_pb2 import LeaseGrantRequest
+from kvstore.pb.rpc_pb2 import LeaseGrantRequest, LeaseTimeToLiveRequest
 from kvstore.server.lease.checkpoints import CHECKPOINT_BATCH
 from kvstore.server.members.rules import HEALTH_INTERVAL_S
 from kvstore.testing.launch.processes import free_ports, wait_until
@@ -83,7 +83,9 @@ def deposed_leader_repeats_its_checkpoints(stage: Stage) -> bool:
         cluster.client(cluster.leader()).move_leader(target)
 
     def seconds_left(number: int) -> int:
-        return int(until_answered(lambda: cluster.client(number).time_to_live(lease)).TTL)
+        client = cluster.client(number)
+        request = LeaseTimeToLiveRequest(ID=lease)
+        return int(until_answered(lambda: client.call("Lease/LeaseTimeToLive", request)).TTL)
 
     # Grant them all at once, so that this leader hands over before its first checkpoint.
     grant = cluster.client(cluster.leader()).rpcs["Lease/LeaseGrant"]
