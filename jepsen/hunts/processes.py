@@ -1,7 +1,6 @@
 """Clusters of real processes for hunts and scenarios, and watches read at the caller's pace.
 
-Nothing here retries on its own, except `until_answered`: callers see each response as
-it came.
+Nothing here retries on its own, except `until_answered`: callers see each response as it came.
 """
 
 from __future__ import annotations

@@ -106,7 +106,7 @@ def test_a_variable_is_refused_with_the_reason(shared_etcd, variable, value, sai
 )
 def test_every_kind_of_command_refuses_an_empty_tls_flag(shared_etcd, line, tmp_path):
     done = kvstore(shared_etcd, f"{line.format(tmp_path / 'backup')} --cacert=")
-    assert done.returncode == (1 if line == "ui" else 128)
+    assert done.returncode == {"status": 2, "ui": 1}.get(line, 128)
     assert "empty string is passed to --cacert option" in done.stderr
 
 
