@@ -27,6 +27,7 @@ from jepsen.sim.mistakes.run import MISTAKES, Mistakes
 from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
 from jepsen.sim.simulator import Outcome, Simulation
+from kvstore.cli.parser import Parser
 from kvstore.testing.world.loop import Violation
 from kvstore.text import quantities
 
@@ -51,7 +52,7 @@ class RunResult:
 
 
 def parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(
+    parser = Parser(
         prog="python -m jepsen sim",
         description="Run simulated clusters under faults, each from its seed, and check all"
         " promises. Exit code: 0 all kept, 1 not.",
@@ -153,11 +154,7 @@ def _numbers(text: str) -> frozenset[int]:
     return frozenset(map(int, filter(None, text.split(","))))
 
 
-def plans(arguments: Sequence[str]) -> list[Plan]:
-    return _plans(parser().parse_args(arguments))
-
-
-def _plans(options: argparse.Namespace) -> list[Plan]:
+def plans_of(options: argparse.Namespace) -> list[Plan]:
     first = Plan(
         options.start,
         members=options.members,
@@ -181,7 +178,7 @@ def _plans(options: argparse.Namespace) -> list[Plan]:
 
 def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
-    chosen = _plans(options)
+    chosen = plans_of(options)
     with batch_mode():
         if options.trace or options.hash:
             return _show(chosen, trace=options.trace)

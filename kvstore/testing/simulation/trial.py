@@ -45,7 +45,7 @@ T = TypeVar("T")
 COLLECT_S: Final = 60.0
 """Virtual time between explicit garbage collections. Automatic ones would be nondeterministic."""
 DIGEST_CHARACTERS: Final = 8
-_PLAN: Final = re.compile(r"(\d+)(?:\.(\d+))?(?::([\w@,-]+))?(?::([0-9a-f]+))?")
+_PLAN: Final = re.compile(r"(\d+)(?:\.(\d+))?(?::([\w@,+-]+))?(?::([0-9a-f]+))?")
 
 
 class CheckFailed(AssertionError):
@@ -103,7 +103,7 @@ class Outcome:
 
     @property
     def drawn(self) -> Plan:
-        """The plan with each fault named, so that a later release replays the same faults."""
+        """The plan that lists the steps which began, for a replay."""
         return Plan(self.plan.seed, frozenset(self.steps), self.plan.variant)
 
     @property
