@@ -30,6 +30,7 @@ from typing import Any, TypeAlias
 
 import grpc
 
+from kvstore.system.files import atomic_write
 from kvstore.testing.recording.records import Fault, Sample
 
 
@@ -142,11 +143,9 @@ def decode(line: str) -> Record:
 
 def write(path: Path, records: Iterable[Record]) -> None:
     ordered = sorted(records, key=lambda r: r.time if isinstance(r, Sample) else r.start)
-    unfinished = path.with_name(f"{path.name}.tmp")
-    with unfinished.open("w") as file:
-        file.write(_HEADER % len(ordered))
-        file.writelines(encode(record) + "\n" for record in ordered)
-    unfinished.replace(path)
+    with atomic_write(path, durable=False) as file:
+        file.write((_HEADER % len(ordered)).encode())
+        file.writelines(f"{encode(record)}\n".encode() for record in ordered)
 
 
 def read(path: Path) -> Iterator[Record]:

@@ -7,8 +7,7 @@ from __future__ import annotations
 
 import argparse
 import hashlib
-import tempfile
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import BinaryIO
 
@@ -22,8 +21,7 @@ from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, has_digest
 from kvstore.server.snapshot.progress import Progress, unreported
 from kvstore.server.storage.backend.pages import is_lmdb
-from kvstore.server.storage.durable import replace_durably
-from kvstore.system.files import sync_file
+from kvstore.system.files import atomic_write
 
 
 def save(options: argparse.Namespace, waiting: Waiting, progress: Progress = unreported) -> str:
@@ -36,24 +34,16 @@ def save(options: argparse.Namespace, waiting: Waiting, progress: Progress = unr
         SnapshotError: the server cannot be reached or stops early, or its data is damaged.
         OSError: the file cannot be written.
     """
-    filename = options.filename
-    target = Path(filename)
+    target = Path(options.filename)
     _check_replaceable(target)
-    try:
-        descriptor, name = tempfile.mkstemp(".part", f"{target.name}.", target.parent)
-    except FileNotFoundError:
-        raise SnapshotError(f"the folder {target.parent} does not exist: create it") from None
-    except OSError as error:
-        raise SnapshotError(f"cannot write into {target.parent}: {error.strerror}") from None
-    part = Path(name)
-    try:
-        with open(descriptor, "w+b") as file:
-            version = _fetch(options, waiting, file, progress)
-            sync_file(file.fileno())
-        replace_durably(str(part), filename)
-    finally:
-        part.unlink(missing_ok=True)
-    return version
+    with ExitStack() as stack:
+        try:
+            file = stack.enter_context(atomic_write(target, 0o600, durable=True))
+        except FileNotFoundError:
+            raise SnapshotError(f"the folder {target.parent} does not exist: create it") from None
+        except OSError as error:
+            raise SnapshotError(f"cannot write into {target.parent}: {error.strerror}") from None
+        return _fetch(options, waiting, file, progress)
 
 
 def _check_replaceable(target: Path) -> None:

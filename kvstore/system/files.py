@@ -1,4 +1,4 @@
-"""Syncs, preallocation, locks and paths for open files. All functions raise `OSError`."""
+"""Syncs, atomic writes, preallocation, locks and paths for open files. All raise `OSError`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from kvstore.system import WINDOWS
 from kvstore.system.posix import fcntl
@@ -63,6 +63,36 @@ def sync_directory(path: str | os.PathLike[str]) -> None:
         sync_file(fd)
     finally:
         os.close(fd)
+
+
+@contextmanager
+def atomic_write(
+    path: Path, mode: int = 0o666, *, durable: bool, draft: Path | None = None
+) -> Iterator[BinaryIO]:
+    """Yield a new file, which replaces `path` when the context ends without an exception.
+
+    Args:
+        mode: the permissions before the umask, whatever those of the old file were.
+        durable: whether to sync the file before the rename, and its directory afterwards.
+        draft: the file's name until then, by default a random one. With a fixed name, the next
+            write removes what a crash has left, but there must be only one writer.
+    """
+    if draft:
+        draft.unlink(missing_ok=True)
+    else:
+        draft = path.with_name(f"{path.name}.{os.urandom(4).hex()}.part")
+    file = open(draft, "x+b", opener=lambda name, flags: os.open(name, flags, mode))  # noqa: SIM115
+    try:
+        with file:
+            yield file
+            if durable:
+                file.flush()
+                sync_file(file.fileno())
+        os.replace(draft, path)
+    finally:
+        draft.unlink(missing_ok=True)
+    if durable:
+        sync_directory(path.parent)
 
 
 def preallocate(fd: int, size: int) -> None:

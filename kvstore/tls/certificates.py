@@ -9,7 +9,6 @@ small installation, and wrong for a company's.
 from __future__ import annotations
 
 import ipaddress
-import os
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
@@ -24,7 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.system.clock import utc_now
-from kvstore.system.files import sync_directory, sync_file
+from kvstore.system.files import atomic_write, sync_directory
 from kvstore.tls.settings import EXPIRES_SOON, OWN_CERTIFICATE
 
 AUTHORITY_YEARS: Final = 10
@@ -47,8 +46,10 @@ class Pair:
 
     def write(self, certificate: Path, key: Path) -> None:
         """Write both files durably, the key readable only by its owner. Raises OSError."""
-        _write(key, self.key, 0o600)
-        _write(certificate, self.certificate, 0o644)
+        with atomic_write(key, 0o600, durable=True) as file:
+            file.write(self.key)
+        with atomic_write(certificate, 0o644, durable=True) as file:
+            file.write(self.certificate)
 
 
 class Authority:
@@ -249,21 +250,6 @@ def _pair(certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey) -> Pai
         certificate.public_bytes(pem),
         key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()),
     )
-
-
-def _write(path: Path, content: bytes, mode: int) -> None:
-    """Replace a file durably. The new one has `mode` whatever the old one had."""
-    part = path.with_name(f"{path.name}.{os.urandom(6).hex()}.part")
-    descriptor = os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
-    try:
-        with open(descriptor, "wb") as file:
-            file.write(content)
-            file.flush()
-            sync_file(file.fileno())
-        part.replace(path)
-    finally:
-        part.unlink(missing_ok=True)
-    sync_directory(path.parent)
 
 
 def _pin_datetime_classes() -> None:

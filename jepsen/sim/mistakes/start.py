@@ -42,7 +42,7 @@ STEP_S: Final = 0.002
 _DURABLE_STEPS: Final = (
     (first_start, "sync_directory"),
     (first_start, "remove_log"),
-    (identity_file, "replace_durably"),
+    (identity_file, "save"),
     (LmdbBackend, "commit"),
     (Wal, "create"),
     (Wal, "append"),

@@ -15,18 +15,16 @@ from typing import Final
 
 from kvstore.cli.local_cluster.planning.facts import Answer, LastSeen
 from kvstore.server.members.cluster import MemberInfo
-from kvstore.system.files import sync_file
+from kvstore.system.files import atomic_write
 
 FILE: Final = "served"
 _OLD_REVISION_FILE: Final = "revision"
 """Release 0.8.0 kept the revision here, and only the incarnation's id in `FILE`."""
 
 
-def save(path: Path, seen: LastSeen, *, syncs: bool = True) -> None:
-    with path.open("w") as file:
-        print(json.dumps(asdict(seen)), file=file, flush=True)
-        if syncs:
-            sync_file(file.fileno())
+def save(path: Path, seen: LastSeen, *, durable: bool = True) -> None:
+    with atomic_write(path, durable=durable, draft=path.with_name(f".{FILE}.tmp")) as file:
+        file.write(f"{json.dumps(asdict(seen))}\n".encode())
 
 
 def missing_writes(seen: LastSeen, serving: Answer) -> str:
@@ -90,8 +88,7 @@ class Record:
             old, self.last_seen = self.last_seen, seen
             # Progress changes all the time, and its syncs would compete with those of the members.
             is_progress = seen == replace(old, committed=seen.committed, revision=seen.revision)
-            save(draft := self._path.with_name(f".{FILE}.tmp"), seen, syncs=not is_progress)
-            draft.replace(self._path)
+            save(self._path, seen, durable=not is_progress)
 
 
 def _load(path: Path) -> LastSeen:

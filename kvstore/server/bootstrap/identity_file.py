@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import hashlib
 import logging
-import os
 import secrets
 from collections.abc import Sequence
 from dataclasses import replace
@@ -26,7 +25,7 @@ from kvstore.server.members.incarnation import DirectoryIncarnation
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
 from kvstore.server.node.incarnation_entries import dir_incarnations_in
 from kvstore.server.storage.backend.contract import ALARMS, AUTH, LEASES, REVISIONS, Readable
-from kvstore.server.storage.durable import replace_durably, sync_data, write_all
+from kvstore.system.files import atomic_write
 from raft import Entry
 
 log = logging.getLogger("server")
@@ -72,14 +71,8 @@ def load(snap_dir: Path) -> Identity | None:
 
 def save(snap_dir: Path, identity: Identity) -> None:
     """Replace the stored identity, durably and atomically. Raises OSError."""
-    draft = snap_dir / f"{NAME}.tmp"
-    descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    try:
-        write_all(descriptor, encode(identity) + b"\n", 0)
-        sync_data(descriptor)
-    finally:
-        os.close(descriptor)
-    replace_durably(str(draft), str(snap_dir / NAME))
+    with atomic_write(snap_dir / NAME, 0o600, durable=True, draft=snap_dir / f"{NAME}.tmp") as file:
+        file.write(encode(identity) + b"\n")
 
 
 def check_founding(config: Config, snap_dir: Path, stored: Identity | None, directory: int) -> None:

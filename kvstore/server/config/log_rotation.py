@@ -24,6 +24,8 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from kvstore.system.files import atomic_write
+
 MEGABYTE: Final = 1024 * 1024
 DEFAULT_MAX_SIZE_MB: Final = 100
 _STAMP: Final = "%Y-%m-%dT%H-%M-%S"
@@ -191,14 +193,12 @@ def _append(path: Path, mode: int) -> BinaryIO:
 
 def _compress(path: Path) -> None:
     """Compress a file. The new file is complete before the old one is removed."""
-    partial = Path(f"{path}.gz.partial")
-    partial.unlink(missing_ok=True)  # left by an interrupted attempt
-    with (
-        path.open("rb") as source,
-        _append(partial, path.stat().st_mode) as file,
-        gzip.GzipFile(path.name, "wb", fileobj=file) as target,
-    ):
-        shutil.copyfileobj(source, target)
-    os.utime(partial, (path.stat().st_atime, path.stat().st_mtime))
-    partial.rename(f"{path}.gz")
+    status = path.stat()
+    mode = stat.S_IMODE(status.st_mode)
+    draft = Path(f"{path}.gz.partial")
+    with atomic_write(Path(f"{path}.gz"), mode, durable=False, draft=draft) as file:
+        with path.open("rb") as source, gzip.GzipFile(path.name, "wb", fileobj=file) as target:
+            shutil.copyfileobj(source, target)
+        file.flush()
+        os.utime(draft, (status.st_atime, status.st_mtime))
     path.unlink()

@@ -5,13 +5,13 @@ from __future__ import annotations
 import base64
 import hmac
 import json
-import os
 import secrets
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
 from kvstore.system.clock import utc_now
+from kvstore.system.files import atomic_write
 from kvstore.testing.access.certs import (
     AUTHORITY,
     DEFAULT_HOSTS,
@@ -84,8 +84,5 @@ class Credentials:
 
 
 def _write_private(path: Path, text: str) -> None:
-    unfinished = path.with_name(f"{path.name}.new")
-    unfinished.unlink(missing_ok=True)
-    with open(os.open(unfinished, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w") as file:
-        file.write(text)
-    unfinished.replace(path)
+    with atomic_write(path, 0o600, durable=False) as file:
+        file.write(text.encode())

@@ -67,11 +67,11 @@ def test_data_of_an_earlier_release_is_not_taken_for_a_founder(tmp_path, cluster
 
 
 def test_a_member_starts_with_its_last_incarnation_on_a_full_disk(tmp_path, cluster, monkeypatch):
-    def full(*arguments):
+    def full(*arguments, **options):
         raise OSError(errno.ENOSPC, "No space left on device")
 
     before = admitted(tmp_path, cluster)
-    monkeypatch.setattr(identity_file, "write_all", full)
+    monkeypatch.setattr(identity_file, "atomic_write", full)
     assert start(tmp_path, cluster) == before == identity_file.load(tmp_path)
 
 
