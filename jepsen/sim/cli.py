@@ -27,6 +27,7 @@ from jepsen.sim.mistakes.run import MISTAKES, Mistakes
 from jepsen.sim.plan import CHAOS_S, Plan
 from jepsen.sim.shrink import Failed, shrink
 from jepsen.sim.simulator import Outcome, Simulation
+from kvstore.cli.meter import progress_bar
 from kvstore.testing.world.loop import Violation
 from kvstore.text import quantities
 
@@ -34,7 +35,6 @@ SHOWN_FAILURES = 3
 """How many failing seeds are printed in full and shrunk."""
 SHRINK_S = 60.0
 """Wall-clock seconds for shrinking one failing run."""
-BAR_WIDTH = 30
 GC_OBJECTS = 2_000_000
 """Allocations after which the garbage collector runs within a seed: some hundred megabytes."""
 
@@ -196,18 +196,19 @@ def main(arguments: Sequence[str]) -> int:
 
 def _run(chosen: Sequence[Plan], options: argparse.Namespace) -> int:
     started = time.monotonic()
-    progress = _Progress(len(chosen), started)
+    progress = progress_bar(sys.stderr, "Simulating", len(chosen), "seeds")
     ran: list[RunResult] = []
     in_budget = takewhile(lambda _: sum(result.seconds for result in ran) < options.budget, chosen)
     try:
         for result in run_all(in_budget, min(options.jobs, len(chosen))):
             ran.append(result)
-            progress.show(ran)
+            progress.set_postfix(failed=sum(bool(each.failure) for each in ran), refresh=False)
+            progress.update()
             if result.failure:
                 progress.clear()
                 print(f"seed {result.plan.seed} failed", flush=True)
     finally:  # record the finished seeds even after an interruption
-        progress.clear()
+        progress.close()
         if options.ledger and ran:
             ledger.add(options.ledger, ledger.summed(ran))
             if document.DOCUMENT.exists():  # only in a source checkout
@@ -298,32 +299,6 @@ def run_all(chosen: Iterable[Plan], jobs: int) -> Iterator[RunResult]:
             for future in done:
                 yield future.result()
             running |= {pool.submit(run_one, plan) for plan in islice(waiting, len(done))}
-
-
-class _Progress:
-    """A progress bar, shown only on a terminal."""
-
-    def __init__(self, total: int, started: float) -> None:
-        self._total = total
-        self._started = started
-        self._on = sys.stderr.isatty()
-
-    def show(self, ran: Sequence[RunResult]) -> None:
-        if not self._on:
-            return
-        done = len(ran)
-        failed = sum(bool(result.failure) for result in ran)
-        filled = BAR_WIDTH * done // self._total
-        left_s = (time.monotonic() - self._started) * (self._total - done) / done
-        bar = "█" * filled + "░" * (BAR_WIDTH - filled)
-        text = f"\r{bar} {done}/{self._total} seeds, {failed} failed, {left_s:.0f} s left "
-        sys.stderr.write(text)
-        sys.stderr.flush()
-
-    def clear(self) -> None:
-        if self._on:
-            sys.stderr.write("\r\x1b[K")
-            sys.stderr.flush()
 
 
 def summary(ran: Sequence[RunResult], real_s: float) -> str:

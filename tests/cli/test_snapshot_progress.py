@@ -5,9 +5,12 @@ from __future__ import annotations
 import os
 import pty
 import re
+import select
 import signal
 import socket
 import subprocess
+import sys
+import termios
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -17,6 +20,7 @@ from kvstore.cli import meter
 from kvstore.testing.clusters.cluster import Cluster
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment, on_terminal
 
+EVERY_UPDATE = {"TQDM_MININTERVAL": "0"}
 PATIENT = ("--dial-timeout=60s", "--command-timeout=60s")
 CTRL_C = 130
 
@@ -59,7 +63,7 @@ def screen(output: str) -> str:
 
 
 def assert_rises_to_the_end(step: str, output: str) -> None:
-    percents = [int(percent) for percent in re.findall(rf"\r{step} +(\d+)%", output)]
+    percents = [int(percent) for percent in re.findall(rf"\r{step}: +(\d+)%", output)]
     assert percents == sorted(percents)
     assert percents[0] < percents[-1] == 100
 
@@ -68,10 +72,11 @@ def assert_rises_to_the_end(step: str, output: str) -> None:
 def test_saving_shows_progress_and_erases_it(cluster: Cluster, tmp_path: Path) -> None:
     path = tmp_path / "backup.db"
     flags = (f"--endpoints={cluster.endpoints[0]}", *PATIENT)
-    code, shown, out = on_terminal("stderr", *flags, "snapshot", "save", str(path))
+    words = (*flags, "snapshot", "save", str(path))
+    code, shown, out = on_terminal("stderr", *words, environment=EVERY_UPDATE)
     assert (code, out) == (0, f"Snapshot saved at {path}\nServer version 3.6.0\n")
     assert_rises_to_the_end("Saving", shown)
-    assert f"of {meter.human_bytes(path.stat().st_size)}" in shown
+    assert f"/{path.stat().st_size / 1e6:.2f}M " in shown
     assert screen(shown) == ""
 
 
@@ -83,7 +88,7 @@ def test_restoring_shows_each_step_only_on_a_terminal(backup: Path, tmp_path: Pa
     def result(name: str) -> str:
         return f"Restored {backup} to {tmp_path / name} as member default, revision 31"
 
-    code, shown, out = on_terminal("stderr", *words("a"))
+    code, shown, out = on_terminal("stderr", *words("a"), environment=EVERY_UPDATE)
     assert (code, out, screen(shown)) == (0, f"{result('a')}\n", "")
     assert_rises_to_the_end("Checking", shown)
     assert_rises_to_the_end("Loading", shown)
@@ -111,7 +116,8 @@ def test_an_error_replaces_the_progress(backup: Path, tmp_path: Path) -> None:
 @pytest.mark.long
 def test_ctrl_c_leaves_a_clean_line_and_no_file(tmp_path: Path) -> None:
     def interrupt(process: subprocess.Popen[bytes], shown: bytes) -> None:
-        if shown.endswith(b"Waiting for the snapshot"):
+        if re.search(rb"Waiting for the snapshot[^\r]*$", shown):
+            assert select.select([silent], [], [], HANGS_S)[0], "it has not connected"
             process.send_signal(signal.SIGINT)
 
     with socket.create_server(("127.0.0.1", 0)) as silent:
@@ -121,29 +127,40 @@ def test_ctrl_c_leaves_a_clean_line_and_no_file(tmp_path: Path) -> None:
     assert (code, screen(shown), out, list(tmp_path.iterdir())) == (CTRL_C, "", "", [])
 
 
-def test_redrawing_is_limited_and_outlives_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(meter, "REDRAW_S", HANGS_S)
+def test_each_step_has_its_own_bar_and_the_last_is_erased() -> None:
     reader, device = pty.openpty()
-    with open(device, "w") as terminal, meter.progress_on(terminal) as progress:
-        for done in range(101):
-            progress("Saving", done, 100)
+    termios.tcsetwinsize(device, (24, 80))
+    with open(device, "w") as terminal:
+        with meter.progress_on(terminal, "keys") as progress:
+            progress("Reading", 1, 0)
+            progress("Writing", 1, 4)
+        print("end", end="", file=terminal, flush=True)
         shown = b""
-        while b"100%" not in shown:
+        while not shown.endswith(b"end"):
             shown += os.read(reader, 4096)
+    os.close(reader)
+    assert re.search(r"\rReading: 0 keys .*\rWriting: +0%.* 0/4 ", shown.decode())
+    assert screen(shown.decode()) == "end"
+
+
+@pytest.mark.medium
+def test_a_closed_terminal_does_not_end_a_backup() -> None:
+    reader, device = pty.openpty()
+    termios.tcsetwinsize(device, (24, 80))
+    script = """if True:
+        import sys
+        from kvstore.cli.meter import progress_on
+        with progress_on(sys.stderr) as progress:
+            progress("Saving", 0, 100)
+            input()
+            progress("Saving", 100, 100)
+            progress("Checking", 0, 100)
+        print("saved")
+    """
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with subprocess.Popen([sys.executable, "-c", script], stderr=device, **pipes) as process:
+        os.close(device)
+        os.read(reader, 4096)
         os.close(reader)
-        progress("Loading", 0, 100)
-    assert re.findall(rb"\d+%", shown) == [b"0%", b"100%"]
-
-
-@pytest.mark.parametrize(
-    ("done", "total", "line"),
-    [
-        (0, 0, "Saving"),
-        (1500, 0, "Saving 1.5 kB"),
-        (0, 4000, "Saving   0% [--------------------] 0 B of 4.0 kB"),
-        (1000, 4000, "Saving  25% [#####---------------] 1.0 kB of 4.0 kB, 6 s left"),
-        (4000, 4000, "Saving 100% [####################] 4.0 kB of 4.0 kB"),
-    ],
-)
-def test_the_line_says_what_is_known(done: int, total: int, line: str) -> None:
-    assert meter.describe("Saving", done, total, elapsed_s=2) == line
+        assert process.communicate(b"\n", HANGS_S)[0] == b"saved\n"
+    assert process.returncode == 0
