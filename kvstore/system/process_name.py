@@ -1,28 +1,20 @@
-"""Changes the name by which ``ps``, ``pgrep`` and ``pidof`` know this process, on Linux."""
+"""Changes the name by which ``ps``, ``pgrep`` and ``pidof`` know this process."""
 
 from __future__ import annotations
 
-import ctypes
-from contextlib import suppress
-from pathlib import Path
-from typing import Final
+import os
+import sys
 
-_ARGUMENTS_START: Final = 45
-"""Position of ``arg_start`` in /proc/PID/stat after the command's closing parenthesis."""
+from setproctitle import setproctitle, setthreadtitle
 
 
 def rename_process(name: str) -> None:
     """Put `name` in place of the interpreter in the command line, and make it the short name.
 
     The script's path stays, so that a search for it still finds the process. The command line
-    cannot grow, so `name` must not be longer than "python". Without /proc, nothing changes.
+    cannot grow, so `name` must not be longer than "python".
     """
-    with suppress(OSError):
-        old = Path("/proc/self/cmdline").read_bytes()
-        fields = Path("/proc/self/stat").read_bytes().rpartition(b")")[2].split()
-        start, end = map(int, fields[_ARGUMENTS_START : _ARGUMENTS_START + 2])
-        new = name.encode() + b"\0" + old.partition(b"\0")[2]
-        # Sandboxes such as gVisor report no addresses. Python has its own copy of the arguments.
-        if start and len(new) <= len(old) == end - start:
-            ctypes.memmove(start, new.ljust(len(old), b"\0"), len(old))
-        Path("/proc/self/comm").write_text(name)
+    os.environ.setdefault("SPT_NOENV", "1")  # or setproctitle would erase /proc/PID/environ
+    title = " ".join([name, *sys.orig_argv[1:]])
+    setproctitle(title.encode(errors="replace").decode())  # it refuses paths that are not UTF-8
+    setthreadtitle(name)

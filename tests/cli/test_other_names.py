@@ -378,14 +378,20 @@ def test_pip_installs_no_script_that_would_hide_a_program_of_etcd():
 @pytest.mark.parametrize("name", ["etcd", "kvstore"])
 def test_only_a_member_started_as_etcd_has_a_command_line_that_begins_so(tmp_path, name):
     path = link(tmp_path, name)
-    with Cluster(1, tmp_path, [str(path)]) as cluster:
+    flag = "--log-outputs=" + os.fsdecode(bytes(tmp_path) + b"/caf\xe9.log")
+    with Cluster(1, tmp_path, [str(path)], flags=[flag]) as cluster:
+        cluster.members[0].environment["LAUNCHED_BY"] = "a script"
         cluster.start()
         process = Path("/proc", str(cluster.members[0].process.pid))
-        first, second, *flags = (process / "cmdline").read_text().split("\0")
+        line = (process / "cmdline").read_text(errors="replace")
+        first, second, *flags = line.replace("\0", " ").split()
         assert (first == "etcd") == (name == "etcd")
         assert second == str(path)
         assert any(flag.startswith("--data-dir") for flag in flags)
         assert (process / "comm").read_text() == f"{name}\n"
+        variables = (process / "environ").read_bytes().split(b"\0")[:-1]
+        assert b"LAUNCHED_BY=a script" in variables
+        assert all(b"=" in variable for variable in variables)
 
 
 @pytest.mark.medium
