@@ -10,7 +10,7 @@ from typing import Final
 from jepsen.programs.copies import Copy
 from jepsen.programs.outcome import Outcome
 from jepsen.programs.plan import Plan
-from kvstore.system import procfs
+from kvstore.system import process_table, procfs
 from kvstore.testing import Cluster
 from kvstore.testing.calls.proxy import PROGRAM
 from kvstore.testing.kube.control_plane import ControlPlane
@@ -72,7 +72,7 @@ class Processes:
         sockets = (each for _ in range(_READ_ATTEMPTS) for each in procfs.tcp_sockets(client[1]))
         if sock := next((s for s in sockets if (s.local, s.remote) == (client, port)), None):
             for copy in [copy for copy in self._outcome.processes if copy.pid]:
-                if any(procfs.holds(pid, sock) for pid in procfs.descendants(copy.pid)):
+                if any(procfs.holds(pid, sock) for pid in process_table.descendants(copy.pid)):
                     return copy.name
         return ""
 

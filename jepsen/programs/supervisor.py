@@ -18,7 +18,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.system import libc, procfs
+from kvstore.system import libc, process_table
 
 GRACE_S: Final = 5.0
 """Time between SIGTERM and SIGKILL."""
@@ -27,7 +27,7 @@ _POLL_S: Final = 0.05
 
 class _ProcessTree:
     def __init__(self, command: Sequence[str]) -> None:
-        self._adopts = procfs.mounted() and libc.adopt_orphans()
+        self._adopts = process_table.is_available() and libc.adopt_orphans()
         self._pid = os.posix_spawnp(
             command[0],
             list(command),
@@ -50,10 +50,11 @@ class _ProcessTree:
         self._empty.set()
 
     def signal(self, number: int) -> None:
-        """Signal all descendants, or where they cannot be listed, the command's group."""
+        """Signal all descendants, or where some cannot be tracked, the command's group."""
         if not self._adopts:
             self._signal_group(number)
-        for pid in procfs.descendants(os.getpid()):
+            return
+        for pid in process_table.descendants(os.getpid()):
             with contextlib.suppress(OSError):
                 os.kill(pid, number)
 

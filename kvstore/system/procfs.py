@@ -1,4 +1,4 @@
-"""Reads facts about processes from Linux's /proc. Without it, all results are empty or False."""
+"""Reads what psutil lacks from Linux's /proc. Without it, all results are empty or False."""
 
 from __future__ import annotations
 
@@ -7,31 +7,30 @@ import os
 import socket
 import struct
 import sys
-from collections.abc import Container, Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-# Positions in /proc/PID/stat after the command's closing parenthesis.
-_PARENT = 1
-_START_TICKS = 19
-_VIRTUAL_BYTES = 20
-_RESIDENT_PAGES = 21
 _IPV4_IN_IPV6 = bytes(10) + b"\xff\xff"
+_ESTABLISHED = "01"
+
+Address = tuple[str, int]
 
 
-class Usage(NamedTuple):
-    """Resources of this process. `started_s` is a Unix time."""
+class _TcpRow(NamedTuple):
+    """A line of a socket table. Tables can be long, so only the wanted rows get converted."""
 
-    open_files: int
-    virtual_bytes: int
-    resident_bytes: int
-    started_s: float
+    local: str
+    remote: str
+    state: str
+    user: str
+    inode: str
 
 
 class TcpSocket(NamedTuple):
-    """An open socket with IPv4 addresses, and the id of the user who made it."""
+    """A socket with IPv4 addresses, and the id of the user who made it."""
 
-    local: tuple[str, int]
-    remote: tuple[str, int]
+    local: Address
+    remote: Address
     user: int
     inode: int
 
@@ -39,19 +38,6 @@ class TcpSocket(NamedTuple):
 def mounted() -> bool:
     """Return whether this is Linux with /proc."""
     return sys.platform == "linux" and bool(_read("self/stat"))
-
-
-def usage() -> Usage | None:
-    fields = _stat("self")
-    if not fields:
-        return None
-    boot_s = int(_field("stat", "btime") or 0)
-    return Usage(
-        len(_list("self/fd")),
-        int(fields[_VIRTUAL_BYTES]),
-        int(fields[_RESIDENT_PAGES]) * os.sysconf("SC_PAGE_SIZE"),
-        boot_s + int(fields[_START_TICKS]) / os.sysconf("SC_CLK_TCK"),
-    )
 
 
 def thread_names() -> list[str]:
@@ -80,12 +66,11 @@ def is_traced(pid: int) -> bool:
     return _field(f"{pid}/status", "TracerPid:") not in ("", "0")
 
 
-def is_busy(pid: int) -> bool:
-    """Return whether a process or a descendant computes, or waits for a processor or a disk."""
+def has_busy_thread(pid: int) -> bool:
+    """Return whether a thread of a process computes, or waits for a processor or a disk."""
     # A process has the state of its main thread, which mostly sleeps in a Go program such as etcd.
-    family = _family(pid, _children())
-    threads = (f"{each}/task/{thread}" for each in family for thread in _list(f"{each}/task"))
-    return any(_stat(thread)[:1] in (["R"], ["D"]) for thread in threads)
+    tasks = _list(f"{pid}/task")
+    return any(_field(f"{pid}/task/{task}/status", "State:") in ("R", "D") for task in tasks)
 
 
 def lists_sockets() -> bool:
@@ -97,46 +82,48 @@ def lists_sockets() -> bool:
         return False
 
 
-def socket_owners(pids: Iterable[int]) -> dict[tuple[str, int], int]:
-    """Map the local address of each IPv4 TCP socket to its owner among `pids`.
-
-    A process also owns the sockets of its descendants, because it may be a wrapper script.
-    """
-    roots = set(pids)
-    children = _children(without=roots)
-    owners = {
-        name: root for root in roots for pid in _family(root, children) for name in _open_files(pid)
+def socket_owners(pids: Iterable[int]) -> dict[Address, int]:
+    """Map the local address of each IPv4 TCP socket to its owner among `pids`."""
+    owners = {name: pid for pid in pids for name in _open_files(pid)}
+    return {
+        local: owner
+        for row in _tcp_rows("net/tcp")
+        if (owner := owners.get(f"socket:[{row.inode}]")) and (local := _ipv4_address(row.local))
     }
-    by_address = {}
-    for line in _read("net/tcp").splitlines()[1:]:
-        fields = line.split()
-        if owner := owners.get(f"socket:[{fields[9]}]"):
-            host, _, port = fields[1].partition(":")
-            by_address[socket.inet_ntoa(bytes.fromhex(host)[::-1]), int(port, 16)] = owner
-    return by_address
 
 
 def tcp_sockets(port: int) -> list[TcpSocket]:
     """Return the sockets with a local port. gRPC and Java reach IPv4 through IPv6 sockets."""
-    sockets = []
     suffix = f":{port:04X}"
-    for table in ("net/tcp", "net/tcp6"):
-        for line in _read(table).splitlines()[1:]:
-            _, local, remote, *_, user, _, inode = line.split()[:10]
-            is_open = inode != "0"  # a closed one lingers, and is listed as root's
-            if is_open and local.endswith(suffix):
-                near = _ipv4_address(local)
-                far = _ipv4_address(remote)
-                if near and far:
-                    sockets.append(TcpSocket(near, far, int(user), int(inode)))
-    return sockets
+    rows = (*_tcp_rows("net/tcp"), *_tcp_rows("net/tcp6"))
+    # A closed socket lingers without an inode, and is listed as root's.
+    return _ipv4_sockets(row for row in rows if row.inode != "0" and row.local.endswith(suffix))
+
+
+def established_sockets(pid: int) -> list[TcpSocket]:
+    """Return the connected IPv4 sockets in a process's network namespace."""
+    return _ipv4_sockets(row for row in _tcp_rows(f"{pid}/net/tcp") if row.state == _ESTABLISHED)
 
 
 def holds(pid: int, sock: TcpSocket) -> bool:
     return f"socket:[{sock.inode}]" in _open_files(pid)
 
 
-def _ipv4_address(text: str) -> tuple[str, int] | None:
+def _tcp_rows(table: str) -> Iterator[_TcpRow]:
+    for line in _read(table).splitlines()[1:]:
+        _, local, remote, state, *_, user, _, inode = line.split()[:10]
+        yield _TcpRow(local, remote, state, user, inode)
+
+
+def _ipv4_sockets(rows: Iterable[_TcpRow]) -> list[TcpSocket]:
+    return [
+        TcpSocket(local, remote, int(row.user), int(row.inode))
+        for row in rows
+        if (local := _ipv4_address(row.local)) and (remote := _ipv4_address(row.remote))
+    ]
+
+
+def _ipv4_address(text: str) -> Address | None:
     host, _, port = text.partition(":")
     words = (struct.pack("=I", int(host[at : at + 8], 16)) for at in range(0, len(host), 8))
     packed = b"".join(words).removeprefix(_IPV4_IN_IPV6)
@@ -149,29 +136,6 @@ def _open_files(pid: int) -> list[str]:
         with contextlib.suppress(OSError):
             names.append(os.readlink(f"/proc/{pid}/fd/{descriptor}"))
     return names
-
-
-def descendants(pid: int) -> list[int]:
-    return _family(pid, _children())[1:]
-
-
-def _children(without: Container[int] = ()) -> dict[int, list[int]]:
-    children: dict[int, list[int]] = {}
-    for name in filter(str.isdigit, _list("")):
-        if int(name) not in without and (fields := _stat(name)):
-            children.setdefault(int(fields[_PARENT]), []).append(int(name))
-    return children
-
-
-def _family(root: int, children: dict[int, list[int]]) -> list[int]:
-    family = [root]
-    for pid in family:
-        family += children.pop(pid, ())
-    return family
-
-
-def _stat(process: str) -> list[str]:
-    return _read(f"{process}/stat").rpartition(")")[2].split()
 
 
 def _field(path: str, name: str) -> str:

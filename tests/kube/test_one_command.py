@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.system import procfs
+from kvstore.system import process_table
 from kvstore.testing import Cluster, ControlPlane
 from kvstore.testing.kube.programs import KUBECTL, require
 from kvstore.testing.launch.processes import free_ports
@@ -88,7 +88,7 @@ def test_local_serves_kubectl_ends_all_its_programs_and_continues(tmp_path, monk
 
         programs = {
             pid: Path(f"/proc/{pid}/cmdline").read_text()
-            for pid in procfs.descendants(running.process.pid)
+            for pid in process_table.descendants(running.process.pid)
         }
         (apiserver,) = (pid for pid, line in programs.items() if "--etcd-servers" in line)
         os.kill(apiserver, signal.SIGKILL)

@@ -1,9 +1,10 @@
-"""Descendants and busy processes are found without /proc."""
+"""Descendants and busy processes are found, and a system without /proc causes no error."""
 
 import os
 import signal
 import subprocess
 
+import psutil
 import pytest
 
 from kvstore.system import process_table, procfs
@@ -12,15 +13,12 @@ from kvstore.testing import wait_until
 WAIT_S = 300
 
 
-@pytest.fixture(autouse=True)
-def _without_proc(monkeypatch):
-    monkeypatch.setattr(procfs, "_read", lambda path: "")
-
-
-def test_ps_finds_a_grandchild_and_tells_whether_it_is_busy():
+@pytest.mark.skipif(not procfs.mounted(), reason="only /proc has the states of threads")
+def test_a_grandchild_is_found_and_makes_its_parent_busy():
     script = "(while :; do :; done) & echo $!; wait"
     with subprocess.Popen(["sh", "-c", script], stdout=subprocess.PIPE, process_group=0) as shell:
         try:
+            assert process_table.is_available()
             spinner = int(shell.stdout.readline())
             assert process_table.descendants(shell.pid) == [spinner]
             assert spinner in process_table.descendants(os.getpid())
@@ -31,10 +29,22 @@ def test_ps_finds_a_grandchild_and_tells_whether_it_is_busy():
             os.killpg(shell.pid, signal.SIGKILL)
 
 
-@pytest.mark.parametrize(("load", "is_busy"), [(0.5, False), (1.5, True)])
-def test_without_ps_a_process_is_busy_while_the_machine_is_overloaded(monkeypatch, load, is_busy):
-    monkeypatch.setattr(os, "defpath", "/nonexistent")
-    monkeypatch.setenv("PATH", "/nonexistent")
-    monkeypatch.setattr(os, "getloadavg", lambda: (load * os.cpu_count(), 0, 0))
+def test_a_process_that_has_ended_has_no_descendants():
+    with subprocess.Popen(["true"]) as process:
+        process.wait()
+    assert process_table.descendants(process.pid) == []
+
+
+@pytest.mark.skipif(not procfs.mounted(), reason="psutil needs /proc only on Linux")
+def test_without_proc_nothing_is_known_about_processes(monkeypatch, tmp_path):
+    monkeypatch.setattr(psutil, "PROCFS_PATH", str(tmp_path))
     assert not process_table.is_available()
+    assert process_table.descendants(os.getppid()) == []
+    assert process_table.usage() is None
+
+
+@pytest.mark.parametrize(("load", "is_busy"), [(0.5, False), (1.5, True)])
+def test_without_proc_a_process_is_busy_while_the_machine_is_overloaded(monkeypatch, load, is_busy):
+    monkeypatch.setattr(procfs, "_read", lambda path: "")
+    monkeypatch.setattr(os, "getloadavg", lambda: (load * os.cpu_count(), 0, 0))
     assert process_table.is_busy(os.getpid()) == is_busy

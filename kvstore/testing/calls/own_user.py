@@ -7,7 +7,7 @@ import os
 import socket
 from typing import Final
 
-from kvstore.system import procfs
+from kvstore.system import process_table, procfs
 from kvstore.testing.net.owners import Address
 
 _ROOT: Final = 0
@@ -42,6 +42,6 @@ def _is_ours(client: Address, port: Address) -> bool:
         for sock in procfs.tcp_sockets(client[1]):
             if (sock.local, sock.remote) == (client, port):
                 return sock.user in (os.geteuid(), _ROOT) or any(
-                    procfs.holds(pid, sock) for pid in procfs.descendants(os.getpid())
+                    procfs.holds(pid, sock) for pid in process_table.descendants(os.getpid())
                 )
     return False

@@ -19,7 +19,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from kvstore.system import procfs
+from kvstore.system import process_table
 from kvstore.system.clock import monotonic
 from kvstore.system.inherited import keep_exit_codes
 from kvstore.system.posix import fcntl
@@ -95,7 +95,7 @@ class ProcessGroup(subprocess.Popen[bytes]):
 
     def _find_groups(self) -> None:
         if self._may_be_wrapper and self.returncode is None:  # the search takes milliseconds
-            for pid in procfs.descendants(self.pid):
+            for pid in process_table.descendants(self.pid):
                 with contextlib.suppress(ProcessLookupError):
                     if (group := os.getpgid(pid)) not in (*self._groups, os.getpgrp()):
                         self._groups.add(group)

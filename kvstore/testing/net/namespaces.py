@@ -28,7 +28,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from kvstore.system import needs_linux
+from kvstore.system import needs_linux, procfs
 from kvstore.testing.launch.processes import NotInTime, Place, wait_until
 from kvstore.testing.net.links import CLIENTS, Link
 from kvstore.testing.net.network import Ability
@@ -49,7 +49,6 @@ _BRIDGE: Final = "clients"
 _BRIDGE_HOST: Final = "10.0.0.254"
 _TABLE: Final = "bridge faults"
 _PROGRAMS: Final = {"ip": "iproute2", "nft": "nftables", "nsenter": "util-linux"}
-_ESTABLISHED: Final = "01"
 
 _CHAINS: Final = f"""
 add table {_TABLE}
@@ -280,16 +279,11 @@ class Namespaces:
     def _connections_of(self, member: int) -> Iterator[_Connection]:
         """Yield the established connections in a member's namespace, while its process exists."""
         hosts = {_host(number): number for number in (*self._networks, CLIENTS)}
-        table = Path(f"/proc/{self._pids.get(member)}/net/tcp")
-        try:
-            lines = table.read_text().splitlines()[1:]
-        except OSError:
-            return
-        for line in lines:
-            _, local, remote, state, *_ = line.split()
-            host, port = _address(remote)
-            if state == _ESTABLISHED and hosts.get(host, member) != member:
-                yield _Connection(member, _address(local)[1], hosts[host], port)
+        pid = self._pids.get(member)
+        for sock in procfs.established_sockets(pid) if pid else ():
+            host, port = sock.remote
+            if hosts.get(host, member) != member:
+                yield _Connection(member, sock.local[1], hosts[host], port)
 
 
 _RESET_CHAINS: Final = """
@@ -344,12 +338,6 @@ def _counter(pair: tuple[int, int]) -> str:
 
 def _host(member: int) -> str:
     return _BRIDGE_HOST if member == CLIENTS else f"10.0.0.{member + 1}"
-
-
-def _address(text: str) -> tuple[str, int]:
-    """Parse host and port as written in ``/proc/net/tcp``."""
-    host, _, port = text.partition(":")
-    return socket.inet_ntoa(int(host, 16).to_bytes(4, "little")), int(port, 16)
 
 
 def _ip(*commands: str, inside: tuple[str, ...] = ()) -> None:

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from kvstore.system import procfs
+from kvstore.system import process_table, procfs
 
 Address = tuple[str, int]
 
@@ -68,8 +68,13 @@ class Owners:
 def members_of_sockets(pids: Mapping[int, int]) -> dict[Address, int]:
     """Map the local IPv4 address of each connected socket to the member that owns it.
 
+    A member also owns the sockets of its descendants, because it may be a wrapper script.
+
     Args:
         pids: member -> process.
     """
-    members = {pid: member for member, pid in pids.items()}
+    members = {
+        child: member for member, pid in pids.items() for child in process_table.descendants(pid)
+    }
+    members |= {pid: member for member, pid in pids.items()}
     return {address: members[pid] for address, pid in procfs.socket_owners(members).items()}

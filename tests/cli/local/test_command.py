@@ -11,7 +11,7 @@ import sys
 import pytest
 
 from kvstore.cli.local import main
-from kvstore.system import procfs
+from kvstore.system import process_table, procfs
 from kvstore.testing import wait_until
 from tests.cli.local.project import SMALL, WAIT_S, runs
 from tests.cli.terminal import KVSTORE
@@ -32,16 +32,14 @@ Client().put("cleanup", "the cluster still serves")
 sys.exit(3)
 """
 """A program that lists its signals, and that SIGUSR2 ends."""
-LACKS_PROGRAMS = """
-import os, sys
+LACKS_PROC = """
+import sys
 def refuse(event, arguments):
     if event in ("open", "os.listdir") and str(arguments[0]).startswith("/proc/"):
         raise FileNotFoundError
-    if event == "subprocess.Popen" and os.path.basename(arguments[0]) in {}:
-        raise FileNotFoundError
 sys.addaudithook(refuse)
 """
-"""A sitecustomize that takes away /proc and some programs."""
+"""A sitecustomize that takes away /proc."""
 TAKES_TERMINAL = """
 import fcntl, os, signal, sys, termios
 fcntl.ioctl(0, termios.TIOCSCTTY, 0)
@@ -153,7 +151,7 @@ def test_nothing_is_left_after_a_kill(project, kill, number):
     words = ["local", "--size=1", "--base-port=0", "--ephemeral", "--", "sh", "-c", script]
     launcher = project.start(*words, start_new_session=True)
     project.wait_for_file("ready")
-    family = procfs.descendants(launcher.pid)
+    family = process_table.descendants(launcher.pid)
     assert len(family) >= 5, "the supervisor, a member, the dashboard, the shell and its child"
     kill(launcher.pid, number)
     project.finish(launcher)
@@ -162,13 +160,12 @@ def test_nothing_is_left_after_a_kill(project, kill, number):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("has_ps", [True, False])
 @pytest.mark.parametrize(
     ("kill", "number"),
     [(os.kill, signal.SIGKILL), (os.kill, signal.SIGTERM), (os.killpg, signal.SIGTERM)],
 )
-def test_without_proc_the_children_of_a_command_end_with_it(project, has_ps, kill, number):
-    (project.path / "sitecustomize.py").write_text(LACKS_PROGRAMS.format(() if has_ps else ("ps",)))
+def test_without_proc_the_children_of_a_command_end_with_it(project, kill, number):
+    (project.path / "sitecustomize.py").write_text(LACKS_PROC)
     project.environment["PYTHONPATH"] += f":{project.path}"
     script = "trap 'echo > noted' USR1; sleep 600 >&- 2>&- & echo $! > child; wait; wait"
     words = ["local", *SMALL, "--ephemeral", "--", "sh", "-c", script]

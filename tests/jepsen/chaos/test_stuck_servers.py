@@ -113,7 +113,7 @@ def test_a_change_gets_ten_times_as_long_while_the_members_wait_for_a_processor(
 ) -> None:
     with Cluster(1, tmp_path, links=False) as cluster:
         cluster.start()
-        monkeypatch.setattr(procfs, "is_busy", lambda pid: True)
+        monkeypatch.setattr(process_table, "is_busy", lambda pid: True)
         began = time.monotonic()
         with pytest.raises(ChangeStuck, match="the change completes; gave up after"):
             changes.complete(cluster, times_out)
@@ -127,7 +127,6 @@ def test_time_counts_less_on_an_overloaded_machine_that_lists_no_processes(
     with Cluster(1, tmp_path, links=False) as cluster, monkeypatch.context() as lacking:
         cluster.start()
         lacking.setattr(procfs, "_read", lambda path: "")
-        lacking.setattr(process_table, "_rows", list)
         lacking.setattr(os, "getloadavg", lambda: (1e6, 0, 0))
         assert fair_time.FairTime(cluster)._weight() == fair_time.BUSY_WEIGHT
 
@@ -146,12 +145,12 @@ def test_a_member_is_busy_even_if_its_main_thread_sleeps() -> None:
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
     with subprocess.Popen([sys.executable, "-c", program], **pipes) as process:
         try:
-            wait_until(lambda: not procfs.is_busy(process.pid), DEADLINE_S, "it is idle")
+            wait_until(lambda: not process_table.is_busy(process.pid), DEADLINE_S, "it is idle")
             process.stdin.close()
             process.stdout.readline()
             status = Path(f"/proc/{process.pid}/status")
             wait_until(
-                lambda: "(sleeping)" in status.read_text() and procfs.is_busy(process.pid),
+                lambda: "(sleeping)" in status.read_text() and process_table.is_busy(process.pid),
                 DEADLINE_S,
                 "only its second thread works",
             )

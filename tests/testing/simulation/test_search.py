@@ -14,7 +14,7 @@ import time
 import pytest
 
 from kvstore.client import AsyncClient, Client, ClientError
-from kvstore.system import procfs
+from kvstore.system import process_table
 from kvstore.testing import simulate
 from kvstore.testing.simulation.settings import Settings, using
 from tests.testing.simulation import misuse, programs
@@ -275,14 +275,14 @@ def test_several_processes_pass_the_same_seeds_and_report_the_same_failure():
 
         return scenario
 
-    before = procfs.descendants(os.getpid())
+    before = process_table.descendants(os.getpid())
     for bug in ("none", "retry"):
         texts = (
             search(scenario_with(bug), 4 if bug == "none" else 50, processes=n) for n in (1, 3)
         )
         one, three = (re.sub(r"report: .*", "", text) for text in texts)
         assert (one, one.startswith("FAILED")) == (three, bug == "retry")
-    assert procfs.descendants(os.getpid()) == before
+    assert process_table.descendants(os.getpid()) == before
 
 
 @pytest.mark.medium
