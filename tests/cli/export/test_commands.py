@@ -171,8 +171,8 @@ def test_a_key_that_appears_after_the_check_is_not_overwritten(shared_etcd):
 def test_a_terminal_shows_progress_and_a_full_disk_fails_the_export(shared_etcd):
     output(shared_etcd, "import -", lines(**{f"k{n}": "" for n in range(300)}))
     words = ("export", f"--endpoints={shared_etcd.endpoints[0]}", "--command-timeout=60s")
-    run = on_terminal("stderr", *words)
-    assert ("300 keys of 300 keys" in run.terminal, run.piped.count("\n")) == (True, 300)
+    run = on_terminal("stderr", *words, environment={"TQDM_MININTERVAL": "0"})
+    assert (" 300/300 " in run.terminal, run.piped.count("\n")) == (True, 300)
     with open("/dev/full", "w") as full:
         done = subprocess.run([*KVSTORE, *words], stdout=full, stderr=subprocess.PIPE, text=True)
     assert (done.returncode, done.stderr) == (1, "Error: [Errno 28] No space left on device\n")
