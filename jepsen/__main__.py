@@ -9,7 +9,7 @@ import sys
 from kvstore.cli import signals
 from kvstore.cli.main import asks_for_help, collect_rarely
 from kvstore.system import WINDOWS, inherited, needs_posix
-from kvstore.system.console import use_utf8
+from kvstore.system.console import prepare_streams
 from kvstore.text.spelling import did_you_mean, meant
 
 _USAGE = """Usage:
@@ -30,7 +30,6 @@ def _help_or_refusal(words: list[str]) -> int:
     if words[0] == "chaos" and asks_for_help(words):
         from jepsen.cli.arguments import parser
 
-        use_utf8()
         parser().print_help()
         return 0
     sys.stderr.write(needs_posix(f"python -m jepsen {words[0]}") + "\n")
@@ -97,5 +96,5 @@ def _until_interrupted() -> int:
 
 if __name__ == "__main__":
     collect_rarely()
-    inherited.prepare_streams()
+    prepare_streams()
     sys.exit(signals.run_command(_until_interrupted, cleanup_s=None))  # unmounting can be slow

@@ -10,21 +10,12 @@ def main() -> int:
     # As `kvstore.cli.signals.hold`, but before any import that takes time.
     if hasattr(signal, "pthread_sigmask"):
         signal.pthread_sigmask(signal.SIG_BLOCK, (signal.SIGINT, signal.SIGTERM))
-    _leave_ascii()
-    if None in (sys.stdin, sys.stdout, sys.stderr):
-        from kvstore.system.inherited import prepare_streams
+    from kvstore.system.console import prepare_streams
 
-        prepare_streams()
+    prepare_streams()
     from kvstore.cli.main import main as run
 
     return run()
-
-
-def _leave_ascii() -> None:
-    """Restart in UTF-8 mode if Python could not encode the paths in a config file."""
-    has_config_file = "ETCD_CONFIG_FILE" in os.environ or "-config-file" in " ".join(sys.argv)
-    if has_config_file and sys.getfilesystemencoding() == "ascii":
-        os.execv(sys.executable, [sys.executable, "-X", "utf8", *sys.orig_argv[1:]])
 
 
 if __name__ == "__main__":

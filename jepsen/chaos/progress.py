@@ -115,9 +115,8 @@ class Progress:
 
     def _write(self, text: str) -> None:
         self._written = time.monotonic()
-        encoding = self._stream.encoding or "utf-8"
         with contextlib.suppress(OSError):  # a closed pipe or terminal must not abort the run
-            self._stream.write(text.encode(encoding, "backslashreplace").decode(encoding))
+            self._stream.write(text)
             self._stream.flush()
 
 

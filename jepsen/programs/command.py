@@ -139,7 +139,6 @@ def execute(invocation: Invocation) -> Validity:
         raise KeyboardInterrupt(
             f"all processes have ended, and their logs are in {directory}"
         ) from None
-    sys.stdout.reconfigure(errors="backslashreplace")  # type: ignore[union-attr]
     print(_summary(run, outcome, directory / REPORT))
     return run.validity
 

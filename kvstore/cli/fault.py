@@ -19,7 +19,6 @@ from kvstore.cli.local_cluster.errors import LocalError, NoCluster
 from kvstore.cli.local_cluster.fault_socket import Request, Response, connect, send_request
 from kvstore.cli.local_cluster.options_file import stored_flags
 from kvstore.cli.parser import Parser
-from kvstore.system.inherited import prepare_streams
 from kvstore.testing.access.security import ROOT
 from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
 from kvstore.text import quantities
@@ -166,7 +165,6 @@ def _send(options: argparse.Namespace) -> Response:
 
 
 def main(arguments: Sequence[str]) -> int:
-    prepare_streams()
     options = parser().parse_args(arguments or ["--help"])
     try:
         response = _send(options)

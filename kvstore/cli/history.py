@@ -41,10 +41,8 @@ def _print_history(call: Invocation) -> None:
         lines = text_lines(
             history, options.limit, colour=options.colour, secrets=options.show_secrets
         )
-    for line in lines:
-        # Use stdout's own encoding: another terminal could read UTF-8 bytes as control codes.
-        sys.stdout.buffer.write(f"{line}\n".encode(sys.stdout.encoding, "backslashreplace"))
-    sys.stdout.buffer.flush()
+    sys.stdout.writelines(f"{line}\n" for line in lines)
+    sys.stdout.flush()
 
 
 def read(client: Client, key: bytes, timeout_s: float = REPLAY_S) -> History:

@@ -203,7 +203,6 @@ def _dispatch(
 
 
 def main(arguments: Sequence[str]) -> int:
-    inherited.prepare_streams()
     inherited.reset_signals()
     launcher = Launcher.inherited()
     is_for_eval = launcher is None and "--env" in _split_command(arguments)[0]

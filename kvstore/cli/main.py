@@ -28,7 +28,7 @@ from kvstore.cli.commands import (
     usage,
 )
 from kvstore.system import WINDOWS, needs_posix
-from kvstore.system.console import print_text, use_utf8
+from kvstore.system.console import print_text
 from kvstore.text.connection_flags import unknown_variables
 from kvstore.text.spelling import did_you_mean, meant
 
@@ -137,8 +137,6 @@ def main(
 ) -> int:
     if arguments is None:  # run as a program, not called as a function
         collect_rarely()
-        if WINDOWS:
-            use_utf8()
     words = list(sys.argv[1:] if arguments is None else arguments)
     if arguments is not None:
         return _dispatch(_command_first(words), environment, as_program=False)

@@ -16,7 +16,7 @@ def read_line() -> str:
     if not isinstance(source, io.BufferedReader):
         return sys.stdin.readline()
     line: bytes = source.raw.readline()
-    return line.decode(sys.stdin.encoding, sys.stdin.errors or "strict")
+    return line.decode(errors="surrogateescape")
 
 
 def ask_password(prompt: str) -> str:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import io
 import os
 import sys
 
@@ -22,11 +21,17 @@ def decode_word(data: bytes) -> str:
     return data.decode(sys.getfilesystemencoding(), "surrogateescape")
 
 
-def use_utf8() -> None:
-    """Replace the code page and the CRLF that Windows gives to redirected streams."""
-    for stream in (sys.stdin, sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):
-            stream.reconfigure(encoding="utf-8", errors=stream.errors, newline="\n")
+def prepare_streams() -> None:
+    """Make the standard streams UTF-8 with LF, and put /dev/null in place of a closed one.
+
+    A path or a key that is not UTF-8 keeps its own bytes.
+    """
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if (stream := getattr(sys, name)) is None:
+            stream = open(os.devnull, mode)  # noqa: SIM115 (it stays open)
+            os.set_inheritable(stream.fileno(), True)
+            setattr(sys, name, stream)
+        stream.reconfigure(encoding="utf-8", errors="surrogateescape", newline="\n")
 
 
 def is_closed_pipe(error: OSError) -> bool:

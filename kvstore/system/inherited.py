@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import io
-import os
 import signal
 import subprocess
 import sys
@@ -27,18 +25,6 @@ def reset_signals() -> None:
     keep_exit_codes()
     if not WINDOWS:
         signal.pthread_sigmask(signal.SIG_SETMASK, ())
-
-
-def prepare_streams() -> None:
-    """Put /dev/null in place of a closed standard stream, and print any path as its own bytes."""
-    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
-        if getattr(sys, name) is None:
-            stream = open(os.devnull, mode)  # noqa: SIM115 (it stays open)
-            os.set_inheritable(stream.fileno(), True)
-            setattr(sys, name, stream)
-    for output in (sys.stdout, sys.stderr):
-        if isinstance(output, io.TextIOWrapper) and output.encoding == "utf-8":
-            output.reconfigure(errors="surrogateescape")
 
 
 def stream_for_child(descriptor: int) -> int:

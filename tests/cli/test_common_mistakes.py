@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import io
+import os
+import re
 import subprocess
 import sys
 
@@ -79,15 +81,18 @@ def test_the_fixture_takes_names_and_roles_where_it_takes_numbers(tmp_path):
 
 
 @pytest.mark.medium
-def test_a_config_file_with_accents_works_under_an_ascii_locale(tmp_path):
-    config = tmp_path / "config.yml"
-    with Cluster(1, tmp_path, links=False, flags=[f"--config-file={config}"]) as cluster:
-        urls = [flag[2:].replace("=", ": ") for flag in cluster.command(0) if "-urls=" in flag]
-        config.write_text("\n".join([*urls, "name: café", f"data-dir: {tmp_path}/café"]), "utf-8")
-        cluster.program = (sys.executable, "-m", "kvstore", "server")
-        cluster.members[0].environment |= {"LC_ALL": "C", "PYTHONUTF8": "0"}
-        cluster.start()
-    assert (tmp_path / "café/member/snap/db").exists()
+@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere, paths are always UTF-8")
+def test_a_path_that_the_locale_cannot_spell_is_refused_with_the_remedy(tmp_path):
+    (config := tmp_path / "config.yml").write_text(f"data-dir: {tmp_path}/café", "utf-8")
+    done = subprocess.run(
+        [sys.executable, "-m", "kvstore", "server", f"--config-file={config}"],
+        env=os.environ | {"LC_ALL": "C", "PYTHONUTF8": "0"},
+        capture_output=True,
+        text=True,
+        timeout=120,
+    )
+    assert done.returncode == 1
+    assert re.search("data-dir.* the locale lacks: set PYTHONUTF8=1", done.stderr)
 
 
 @pytest.mark.medium

@@ -141,7 +141,7 @@ def test_only_colours_reach_a_terminal_and_only_if_wanted(cluster: Cluster) -> N
 def test_any_key_can_be_named_and_is_printed_safely(cluster: Cluster) -> None:
     cluster.client().put(b"-\xff", "日")
     assert history(cluster, "--", b"-\xff").endswith("+ 日\n")
-    assert history(cluster, "--", b"-\xff", PYTHONIOENCODING="latin-1").endswith("+ \\u65e5\n")
+    assert history(cluster, "--", b"-\xff", PYTHONIOENCODING="latin-1").endswith("+ 日\n")
     assert history(cluster, b"\x1b\xfe") == 'The key "\\x1b\\xfe" has never existed.\n'
 
 

@@ -46,8 +46,7 @@ class Reader:
         self._file = file
         self._json = json.JSONDecoder(object_pairs_hook=_reject_duplicates)
         first = file.read(4)
-        self._encoding = json.detect_encoding(first)
-        self._decoder = codecs.getincrementaldecoder(self._encoding)()
+        self._decoder = codecs.getincrementaldecoder(json.detect_encoding(first))()
         self._text = ""
         self._position = 0
         self._line = 1
@@ -162,7 +161,7 @@ class Reader:
         except UnicodeDecodeError as error:
             self._advance(len(self._text))
             self._line += error.object[: error.start].count(b"\n")
-            name = self._encoding.removesuffix("-sig").upper()
+            name = error.encoding.upper()
             raise self._error(f"this is not {name}; expected JSON in UTF-8 or UTF-16") from None
 
     def _error(self, why: str) -> BadFile:

@@ -7,6 +7,7 @@ as it was written.
 from __future__ import annotations
 
 import base64
+import os
 import re
 from collections import Counter
 from contextlib import suppress
@@ -233,9 +234,14 @@ def _text(node: Node, expected: str) -> str:
         raise ValueError("must not contain a NUL character")
     text = "" if _is_null(node) else str(node.value)
     try:  # PyYAML does not join the surrogate pairs of JSON's escapes
-        return text.encode("utf-16", "surrogatepass").decode("utf-16")
+        text = text.encode("utf-16", "surrogatepass").decode("utf-16")
     except UnicodeError:
         raise ValueError("must be valid Unicode") from None
+    try:
+        os.fsencode(text)  # it may be a path
+    except UnicodeError:
+        raise ValueError("has a character that the locale lacks: set PYTHONUTF8=1") from None
+    return text
 
 
 def _number(flag: Flag, text: str) -> int:

@@ -129,7 +129,7 @@ def _may_block(stream: TextIO) -> bool:
 
 def _queued(stream: TextIO) -> TextIO:
     if _may_block(stream):
-        return cast(TextIO, QueuedStream(stream.fileno(), stream.encoding))
+        return cast(TextIO, QueuedStream(stream.fileno()))
     return stream
 
 

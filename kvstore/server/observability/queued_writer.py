@@ -119,9 +119,8 @@ class QueuedWriter:
 class QueuedStream(io.TextIOBase):
     """A text stream that writes to a copy of a file descriptor through a `QueuedWriter`."""
 
-    def __init__(self, descriptor: int, encoding: str = "utf-8") -> None:
+    def __init__(self, descriptor: int) -> None:
         self._descriptor = os.dup(descriptor)
-        self._encoding = encoding
         write = partial(_write_all, self._descriptor)
         close = partial(os.close, self._descriptor)
         self.writer = QueuedWriter(write, close)
@@ -132,7 +131,7 @@ class QueuedStream(io.TextIOBase):
         return len(text)
 
     def encode(self, text: str) -> bytes:
-        return text.encode(self._encoding, "backslashreplace")
+        return text.encode(errors="backslashreplace")
 
     def fileno(self) -> int:
         return self._descriptor

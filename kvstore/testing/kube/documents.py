@@ -7,7 +7,6 @@ Only a part of one, such as an item of a List, has to be written again.
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 import sys
@@ -63,9 +62,8 @@ def split(data: bytes) -> Iterator[Document]:
 
 def _as_yaml(data: bytes) -> str:
     """Decode a file. Like kubectl, end each line with LF, even the last one."""
-    is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
-        text = data.decode("utf-16" if is_utf_16 else "utf-8-sig").replace("\r\n", "\n")
+        text = data.decode(json.detect_encoding(data)).replace("\r\n", "\n")
     except UnicodeError:
         raise NotYamlError(0, "this is not text in UTF-8 or UTF-16") from None
     try:
