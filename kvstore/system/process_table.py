@@ -1,35 +1,13 @@
-"""A process's descendants and resources, from psutil. On Linux, they are unknown without /proc.
+"""Finds a process's descendants, and whether they are busy. On Linux, that needs /proc.
 
-psutil is imported late, because that takes 10 ms, and neither a member nor a fixture needs it to
-start.
+psutil is imported late, because that takes 10 ms, and a fixture starts without it.
 """
 
 from __future__ import annotations
 
 import os
-from typing import NamedTuple
 
 from kvstore.system import procfs
-
-
-class Usage(NamedTuple):
-    """Resources of this process. `started_s` is a Unix time."""
-
-    open_files: int
-    virtual_bytes: int
-    resident_bytes: int
-    started_s: float
-
-
-def usage() -> Usage | None:
-    import psutil
-
-    try:
-        process = psutil.Process()
-        memory = process.memory_info()
-        return Usage(process.num_fds(), memory.vms, memory.rss, process.create_time())
-    except (psutil.Error, OSError):
-        return None
 
 
 def is_available() -> bool:

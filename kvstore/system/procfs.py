@@ -1,4 +1,8 @@
-"""Reads what psutil lacks from Linux's /proc. Without it, all results are empty or False."""
+"""Reads facts about processes from Linux's /proc. Without it, all results are empty or False.
+
+psutil lacks these facts, except for `usage`. A member cannot get that from psutil, because the
+import would slow its start or stall its requests.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,10 @@ import sys
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+# Positions in /proc/PID/stat after the command's closing parenthesis.
+_START_TICKS = 19
+_VIRTUAL_BYTES = 20
+_RESIDENT_PAGES = 21
 _IPV4_IN_IPV6 = bytes(10) + b"\xff\xff"
 _ESTABLISHED = "01"
 
@@ -26,6 +34,15 @@ class _TcpRow(NamedTuple):
     inode: str
 
 
+class Usage(NamedTuple):
+    """Resources of this process. `started_s` is a Unix time."""
+
+    open_files: int
+    virtual_bytes: int
+    resident_bytes: int
+    started_s: float
+
+
 class TcpSocket(NamedTuple):
     """A socket with IPv4 addresses, and the id of the user who made it."""
 
@@ -38,6 +55,19 @@ class TcpSocket(NamedTuple):
 def mounted() -> bool:
     """Return whether this is Linux with /proc."""
     return sys.platform == "linux" and bool(_read("self/stat"))
+
+
+def usage() -> Usage | None:
+    fields = _stat("self")
+    if not fields:
+        return None
+    boot_s = int(_field("stat", "btime") or 0)
+    return Usage(
+        len(_list("self/fd")),
+        int(fields[_VIRTUAL_BYTES]),
+        int(fields[_RESIDENT_PAGES]) * os.sysconf("SC_PAGE_SIZE"),
+        boot_s + int(fields[_START_TICKS]) / os.sysconf("SC_CLK_TCK"),
+    )
 
 
 def thread_names() -> list[str]:
@@ -70,7 +100,7 @@ def has_busy_thread(pid: int) -> bool:
     """Return whether a thread of a process computes, or waits for a processor or a disk."""
     # A process has the state of its main thread, which mostly sleeps in a Go program such as etcd.
     tasks = _list(f"{pid}/task")
-    return any(_field(f"{pid}/task/{task}/status", "State:") in ("R", "D") for task in tasks)
+    return any(_stat(f"{pid}/task/{task}")[:1] in (["R"], ["D"]) for task in tasks)
 
 
 def lists_sockets() -> bool:
@@ -136,6 +166,10 @@ def _open_files(pid: int) -> list[str]:
         with contextlib.suppress(OSError):
             names.append(os.readlink(f"/proc/{pid}/fd/{descriptor}"))
     return names
+
+
+def _stat(process: str) -> list[str]:
+    return _read(f"{process}/stat").rpartition(")")[2].split()
 
 
 def _field(path: str, name: str) -> str:

@@ -36,11 +36,10 @@ def test_a_process_that_has_ended_has_no_descendants():
 
 
 @pytest.mark.skipif(not procfs.mounted(), reason="psutil needs /proc only on Linux")
-def test_without_proc_nothing_is_known_about_processes(monkeypatch, tmp_path):
+def test_without_proc_no_descendants_are_found(monkeypatch, tmp_path):
     monkeypatch.setattr(psutil, "PROCFS_PATH", str(tmp_path))
     assert not process_table.is_available()
     assert process_table.descendants(os.getppid()) == []
-    assert process_table.usage() is None
 
 
 @pytest.mark.parametrize(("load", "is_busy"), [(0.5, False), (1.5, True)])

@@ -13,7 +13,7 @@ import sys
 from typing import Any
 
 from kvstore.server.observability.command_line import shown_arguments
-from kvstore.system import process_table
+from kvstore.system import procfs
 from raft import Raft, Role
 
 _STATES = {
@@ -37,7 +37,7 @@ def debug_vars(raft: Raft) -> bytes:
 
 
 def _memory() -> dict[str, int]:
-    usage = process_table.usage()
+    usage = procfs.usage()
     collections = sum(generation["collections"] for generation in gc.get_stats())
     return ({"Sys": usage.virtual_bytes} if usage else {}) | {"NumGC": collections}
 

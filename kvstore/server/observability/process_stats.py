@@ -1,6 +1,6 @@
 """Process metrics, named as in Go's Prometheus client.
 
-They are read at each scrape. Those that the system does not report are left out.
+They are read at each scrape. Without /proc, there are only the CPU time and the limits.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import time
 from typing import Final
 
 from kvstore.server.rpc.exposition import Value
-from kvstore.system import process_table, procfs
+from kvstore.system import procfs
 
 _UNLIMITED: Final = float(2**64 - 1)
 """The value that Go's client shows if there is no limit."""
@@ -24,17 +24,14 @@ def process_metrics() -> dict[str, Value]:
         "process_max_fds": max_fds,
         "process_virtual_memory_max_bytes": _limit(resource.RLIMIT_AS),
     }
-    if usage := process_table.usage():
+    if usage := procfs.usage():
+        received, sent = procfs.network_bytes()
         values |= {
             "os_fd_used": usage.open_files,
             "process_open_fds": usage.open_files,
             "process_virtual_memory_bytes": usage.virtual_bytes,
             "process_resident_memory_bytes": usage.resident_bytes,
             "process_start_time_seconds": usage.started_s,
-        }
-    if procfs.mounted():
-        received, sent = procfs.network_bytes()
-        values |= {
             "process_network_receive_bytes_total": received,
             "process_network_transmit_bytes_total": sent,
         }
