@@ -1,6 +1,6 @@
 """Finds a process's descendants, and whether they are busy. On Linux, that needs /proc.
 
-psutil is imported late, because that takes 10 ms, and a fixture starts without it.
+psutil is imported late, because that takes 10 ms, and a fixture usually starts without it.
 """
 
 from __future__ import annotations

@@ -33,6 +33,8 @@ class Owners:
         """The current pid of each member, by member number."""
         self.readings = 0
         """How many times the kernel's socket tables have been read."""
+        self._has_missed = False
+        """Whether a search has failed. Until then, the slow search of descendants is left out."""
         self._reading: asyncio.Task[dict[Address, int]] | None = None
         self._next: asyncio.Task[dict[Address, int]] | None = None
         """The read that follows the current read, and so sees newer connections."""
@@ -54,6 +56,7 @@ class Owners:
             owners = await asyncio.shield(self._next)
             if address in owners:
                 return owners[address]
+            self._has_missed = True
             await asyncio.sleep(PAUSE_S)
         return OUTSIDE
 
@@ -62,19 +65,21 @@ class Owners:
             await asyncio.wait((previous,))
         self._reading, self._next = self._next, None
         self.readings += 1
-        return await asyncio.to_thread(members_of_sockets, dict(self.pids))
+        return await asyncio.to_thread(members_of_sockets, dict(self.pids), self._has_missed)
 
 
-def members_of_sockets(pids: Mapping[int, int]) -> dict[Address, int]:
+def members_of_sockets(pids: Mapping[int, int], with_descendants: bool) -> dict[Address, int]:
     """Map the local IPv4 address of each connected socket to the member that owns it.
-
-    A member also owns the sockets of its descendants, because it may be a wrapper script.
 
     Args:
         pids: member -> process.
+        with_descendants: whether a member also owns their sockets, as a wrapper script does.
     """
-    members = {
-        child: member for member, pid in pids.items() for child in process_table.descendants(pid)
+    families = {
+        member: [pid, *process_table.descendants(pid)] if with_descendants else [pid]
+        for member, pid in pids.items()
     }
-    members |= {pid: member for member, pid in pids.items()}
+    # Where one member descends from another, the smaller family wins.
+    largest_first = sorted(families, key=lambda member: -len(families[member]))
+    members = {pid: member for member in largest_first for pid in families[member]}
     return {address: members[pid] for address, pid in procfs.socket_owners(members).items()}
