@@ -71,7 +71,8 @@ Two metrics have the label `reason`, which says why a member is waiting or has r
 
 | `kvstore_network_peer_refused` | Meaning |
 |:--|:--|
-| `history` | The peer has another cluster ID or identity, or runs a release that is too old. |
+| `history` | The peer has another cluster ID or identity. |
+| `release` | The peer runs kvstore 0.5.0 or earlier. |
 | `branch` | The peer's log has diverged from this member's log. |
 | `snapshot` | The peer was not restored from the same snapshot as this member. |
 | `directory` | The peer runs on a data directory other than the recorded one, or on a clone. |

@@ -63,6 +63,8 @@ def test_a_rolling_attempt_is_refused_with_a_step_that_works_and_can_be_undone(
     for host in (m3.start(), m1, m2):
         host.logs("stop all members, then start them all with the newer version")
     m1.answers().client.put("meanwhile", "v")
+    status = m3.reports("cannot work with the members that run kvstore 0.5.0", "Stop all members")
+    assert "--force-new-cluster" not in status + m3.logs("may still serve without it").log()
 
     run(unpacked(name), m3)
     assert m3.client.value("meanwhile") == "v"
@@ -79,7 +81,7 @@ def test_a_join_to_an_old_cluster_changes_nothing_and_works_after_the_upgrade(ho
     (old,), new = hosts.founders(1), hosts.new("new")
     run(unpacked("0.5.0"), old)
     old.client.put("k", "v")
-    assert "First upgrade its members" in new.join(old).refusal()
+    assert "Upgrade it first: stop all members" in new.join(old).refusal()
     assert len(old.listed()) == 1
 
     run(PRESENT, old)

@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.dashboard.monitor.commands import shell_word
 from kvstore.dashboard.monitor.remedies import REPLACE, with_quorum
 from kvstore.dashboard.monitor.state import MemberState, Problem
-from kvstore.dashboard.monitor.waiting import FORK
+from kvstore.dashboard.monitor.waiting import FORK, OLD_RELEASE
 from kvstore.dashboard.monitor.words import listing
 
 OTHER_INCARNATION: Final = "its data has another history"
@@ -115,7 +115,7 @@ def _refusal_problems(
     for state in endpoints:
         foreign = {other.id for other in endpoints if is_foreign(other, state.history)}
         for id_, reason in state.refused_peers:
-            reported = reason == FORK or (reason == "history" and id_ in foreign)
+            reported = reason in (FORK, OLD_RELEASE) or (reason == "history" and id_ in foreign)
             if not reported:
                 refusers[reason, id_].add(names.get(state.id, state.endpoint))
     groups = defaultdict[tuple[str, tuple[str, ...]], list[str]](list)

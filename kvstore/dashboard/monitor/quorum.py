@@ -16,7 +16,7 @@ from kvstore.dashboard.monitor.evidence import (
 )
 from kvstore.dashboard.monitor.remedies import CHECK_AGAIN, WAIT_LONGER
 from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
-from kvstore.dashboard.monitor.waiting import FORK_CAUSE, reasons, refuses_fork
+from kvstore.dashboard.monitor.waiting import FORK_CAUSE, reasons, refuses_fork, refuses_old_release
 from kvstore.dashboard.monitor.words import listing
 
 _REJOIN: Final = "Then move the directories of the others aside, and start them with --join."
@@ -43,6 +43,8 @@ def quorum_problem(state: ClusterState, *, comparable: bool) -> Problem | None:
                 " their logs, disks and load."
             )
             return Problem("quorum", text, CHECK_AGAIN)
+        case Quorum.LOST if any(map(refuses_old_release, state.members)):
+            return None  # the old members may serve, and forcing would discard their writes
         case Quorum.LOST if "moved" not in reasons(state).values():
             return _lost(state, comparable=comparable)
     return None

@@ -12,6 +12,7 @@ from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
 from kvstore.dashboard.monitor.words import listing
 
 FORK: Final = "branch"
+OLD_RELEASE: Final = "release"
 FORK_CAUSE: Final = (
     "they have committed different entries, because data directories were put back to earlier"
     " copies, or cloned."
@@ -34,6 +35,12 @@ def serves_elsewhere(state: ClusterState) -> bool:
 
 
 def waiting_problems(state: ClusterState) -> Iterator[Problem]:
+    if upgraded := [member.name for member in state.members if refuses_old_release(member)]:
+        text = (
+            f"{listing(upgraded)} cannot work with the members that run kvstore 0.5.0 or earlier."
+            " Stop all members, then start them all with the newer version."
+        )
+        yield Problem(OLD_RELEASE, text, CHECK_AGAIN)
     members = {member.id: member for member in state.members}
     for id_, reason in sorted(reasons(state).items()):
         member = members.get(id_, MemberState(id=id_, name=f"member {id_}"))
@@ -67,6 +74,11 @@ def split_brain_problem(sides: list[list[MemberState]]) -> Problem:
 def refuses_fork(state: MemberState) -> bool:
     """Return whether a member has just refused a peer whose log has forked from its own."""
     return any(reason == FORK for _, reason in state.refused_peers)
+
+
+def refuses_old_release(state: MemberState) -> bool:
+    """Return whether a member has just refused a peer that has yet to be upgraded."""
+    return any(reason == OLD_RELEASE for _, reason in state.refused_peers)
 
 
 def _text(member: MemberState, reason: str, state: ClusterState) -> str:

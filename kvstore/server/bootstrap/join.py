@@ -19,7 +19,7 @@ from kvstore.server.bootstrap import peer_pages
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_join
 from kvstore.server.config.urls import same_addresses
-from kvstore.server.formats import LEVEL, OLDEST_LEVEL, too_old_for
+from kvstore.server.formats import LEVEL, OLDEST_LEVEL, UPGRADE_STEP, too_old_for
 from kvstore.server.identity import advice
 from kvstore.server.members.cluster import MemberInfo
 from kvstore.server.members.incarnation import DirectoryIncarnation
@@ -117,7 +117,7 @@ def check_joinable(remote: Remote) -> None:
     if remote.level < OLDEST_LEVEL:
         raise JoinError(
             f"cannot join the cluster at {remote.url}: it has not reached cluster level"
-            f" {OLDEST_LEVEL}. First upgrade its members to this version (see docs/upgrading.md)"
+            f" {OLDEST_LEVEL}. Upgrade it first: {UPGRADE_STEP}"
         )
     if problem := too_old_for(remote.level, LEVEL):
         raise JoinError(f"incompatible with current running cluster: {problem}")

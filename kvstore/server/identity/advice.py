@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
+from kvstore.server.formats import UPGRADE_STEP
 from kvstore.server.identity.decisions import Decision
 from kvstore.server.identity.founding import are_rival_foundings
 from kvstore.server.identity.values import Identity, Introduction
@@ -219,6 +220,10 @@ def removed(member_id: int, directories: str) -> str:
 
 # Messages for a member that has no leader.
 
+OLD_PEERS: Final = (
+    "this member is in no quorum. Other members run kvstore 0.5.0 or earlier, and may still serve"
+    f" without it: {UPGRADE_STEP}"
+)
 OTHERS_SERVE: Final = (
     "other members have a quorum without this one. If no refusal has been logged, check the network"
     " between this member and their leader"

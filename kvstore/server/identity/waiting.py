@@ -93,11 +93,12 @@ class Waiting:
             self._introduced_at = now
         return due
 
-    def tick(self, view: View, *, cluster_exists: bool) -> bool:
+    def tick(self, view: View, *, cluster_exists: bool, has_old_peers: bool = False) -> bool:
         """Update the attributes. Return whether the advice is due to be logged.
 
         Args:
             cluster_exists: this directory is not admitted, and a peer has data that it may need.
+            has_old_peers: running members are refused for their release.
         """
         now = view.now
         self._provisional = view.raft.tracker.provisional
@@ -114,7 +115,12 @@ class Waiting:
             self.is_refused = False
             return False
         others_serve = any(theirs.has_quorum for theirs, _, _ in self._decisions.values())
-        reason, text, is_refused = self._diagnose(view, others_serve, cluster_exists)
+        reason, text, is_refused = (
+            # Those peers may have acknowledged writes since, which any other remedy would discard.
+            _Diagnosis(None, advice.OLD_PEERS)
+            if has_old_peers
+            else self._diagnose(view, others_serve, cluster_exists)
+        )
         if now < self._had_leader_at + self._advice_delay_s and reason is not Reason.FORKED:
             return False
         if text != self.advice:

@@ -13,6 +13,8 @@ ROUND_TRIP_S = exponential(0.0001, 2, 16)
 SNAPSHOT_S = exponential(0.1, 2, 10)
 """Buckets of etcd_network_peer_round_trip_time_… and etcd_network_snapshot_…_duration, seconds."""
 
+OLD_RELEASE = "release"
+"""The reason for refusing a peer that does not support `formats.OLDEST_LEVEL`."""
 REFUSED_S = 2.0
 """How long a refusal stays in the metrics. A refused peer that still runs retries much sooner."""
 MAX_REFUSED = 64
@@ -83,7 +85,7 @@ class Stats:
             self.disconnects[peer] += 1
 
     def refuse(self, peer: int, reason: str, now: float) -> None:
-        """Note that a member was refused for its identity."""
+        """Note that a member was refused for its identity or its release."""
         self._refused.pop((peer, reason), None)
         self._refused[peer, reason] = now
         if len(self._refused) > MAX_REFUSED:

@@ -146,7 +146,7 @@ def test_a_cluster_above_the_level_of_this_version_is_refused() -> None:
 def test_a_cluster_below_the_oldest_level_is_refused() -> None:
     with (
         peer(GOOD, headers=OURS | {CLUSTER_LEVEL_HEADER: str(OLDEST_LEVEL - 1)}) as url,
-        pytest.raises(JoinError, match="First upgrade its members"),
+        pytest.raises(JoinError, match="Upgrade it first: stop all members"),
     ):
         find_cluster(joining(url))
 

@@ -60,6 +60,15 @@ def tick(member, after_s=0.0, cluster_exists=False):
 
 
 @pytest.mark.parametrize("own", DIRECTORIES)
+def test_beside_members_of_an_old_release_the_only_advice_is_to_upgrade(own):
+    member = Member()
+    member.own, member.now = DIRECTORIES[own], NOW + ADVICE_DELAY_S
+    assert member.waiting.tick(member.view, cluster_exists=False, has_old_peers=True)
+    assert "start them all with the newer version" in member.waiting.advice
+    assert "--force-new-cluster" not in member.waiting.advice
+
+
+@pytest.mark.parametrize("own", DIRECTORIES)
 def test_every_wait_has_advice_that_works_whatever_was_decided_on_the_peers(own):
     member = Member()
     member.own, member.now = DIRECTORIES[own], NOW + ADVICE_DELAY_S

@@ -339,6 +339,8 @@ def test_a_member_below_the_oldest_level_is_refused_before_its_introduction_coun
             shake = Handshake(PROTOCOL_VERSION, Purpose.STREAM, CLUSTER, 2, 1, support=old)
             answer = await exchange(own.port, shake.encode() + INTRODUCTION)
             assert answer[0] == Verdict.REFUSED and b"stop all members" in answer
+            now = asyncio.get_running_loop().time()
+            assert own.transport.stats.refused(now) == [(2, "release")]
             assert not own.handler.introduced and not own.transport.stats.connected
             await own.transport.close()
 
