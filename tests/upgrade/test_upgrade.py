@@ -14,7 +14,7 @@ from jepsen.workloads import WORKLOADS
 from kvstore.server.formats import LEVEL
 from kvstore.server.main.outside import FATAL_EXIT
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import wait_until
+from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.harness.client import Client
 from tests.upgrade.rolling import roll
 from tests.upgrade.versions import LAST_RELEASE, NEXT_VERSION, PRESENT, Version
@@ -39,6 +39,25 @@ def test_all_workloads_go_on_while_members_go_to_and_fro(
     workloads = tuple(WORKLOADS)
     logs = roll(tmp_path / "run", monkeypatch, old, steps, workloads, pause_s=0.5, rate=4.0)
     assert all(f'"cluster-level":{LEVEL + (new is NEXT_VERSION)}' in log for log in logs)
+
+
+@pytest.mark.long
+def test_this_and_the_last_release_apply_each_others_membership_changes(
+    tmp_path: Path, unpacked: Callable[[str], Version]
+) -> None:
+    with Cluster(2, tmp_path, flags=["--strict-reconfig-check=false"], links=False) as cluster:
+        unpacked(LAST_RELEASE).give_to(cluster.members[0])
+        cluster.start()
+        clients = [cluster.client(number, timeout_s=WAIT_S) for number in cluster.numbers]
+
+        def all_list(size: int) -> bool:
+            return all(len(client.members()) == size for client in clients)
+
+        for client, port in zip(clients, free_ports(2), strict=True):
+            client.add_member(f"http://127.0.0.1:{port}", learner=True)
+            wait_until(lambda: all_list(3), WAIT_S, "both have added it")
+            client.remove_member(next(each.ID for each in client.members() if each.isLearner))
+            wait_until(lambda: all_list(2), WAIT_S, "both have removed it")
 
 
 def cluster_version(cluster: Cluster, number: int) -> str:

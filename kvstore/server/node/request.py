@@ -26,7 +26,6 @@ from google.protobuf.message import Message
 
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.sessions import NO_SESSION
-from kvstore.server.formats import OLDEST_LEVEL
 from kvstore.server.lease.lessor import RandomBits
 
 HEADER: Final = struct.Struct(">BBQQ")
@@ -85,12 +84,13 @@ class KindSpec:
         rpc: for a client's request, the RPC whose permission rule applies. Otherwise empty.
         message: the body's type, if it is a protobuf message.
         level: the cluster level that it needs. Any change in how it is applied needs a new kind.
+            The level is stored, so never change it: a member skips a conf change with another.
     """
 
     name: str
     rpc: str = ""
     message: type[Message] | None = None
-    level: int = OLDEST_LEVEL
+    level: int = 1
 
 
 KINDS: Final[dict[int, KindSpec]] = {
@@ -106,14 +106,14 @@ KINDS: Final[dict[int, KindSpec]] = {
     Kind.LEASE_CHECKPOINT: KindSpec("LeaseCheckpoint"),
     Kind.BEGIN_SESSION: KindSpec("BeginLife"),
     Kind.CLUSTER_LEVEL: KindSpec("ClusterVersionSet"),
-    Kind.MIGRATED_LEASE_GRANT: KindSpec("MigratedLeaseGrant"),
+    Kind.MIGRATED_LEASE_GRANT: KindSpec("MigratedLeaseGrant", level=3),
     Kind.MEMBER_UPDATE: KindSpec("MemberUpdate", "Cluster/MemberUpdate"),
     Kind.MEMBER_ADD: KindSpec("MemberAdd"),  # a conf change is authorized only on arrival
     Kind.MEMBER_REMOVE: KindSpec("MemberRemove"),
     Kind.MEMBER_PROMOTE: KindSpec("MemberPromote"),
-    Kind.AUTH: KindSpec("Auth", "Auth/*"),  # the body names the RPC
-    Kind.AS_USER: KindSpec("AsUser"),
-    Kind.DIR_INCARNATION: KindSpec("Claim"),
+    Kind.AUTH: KindSpec("Auth", "Auth/*", level=2),  # the body names the RPC
+    Kind.AS_USER: KindSpec("AsUser", level=2),
+    Kind.DIR_INCARNATION: KindSpec("Claim", level=4),
 }
 _UNKNOWN: Final = KindSpec("")
 _AS_USER: Final = int(Kind.AS_USER)

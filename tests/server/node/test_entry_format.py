@@ -20,11 +20,12 @@ NUMBERS = {
     "MEMBER_REMOVE": 18, "MEMBER_PROMOTE": 19, "AUTH": 20, "AS_USER": 21,
     "DIR_INCARNATION": 22,
 }  # fmt: skip
+LEVELS = {"AUTH": 2, "AS_USER": 2, "MIGRATED_LEASE_GRANT": 3, "DIR_INCARNATION": 4}
 
 
 def test_each_kind_keeps_its_number_and_its_level():
     for kind in Kind:
-        assert encode(kind, b"") == bytes([NUMBERS[kind.name], 5, *[0] * 16])
+        assert encode(kind, b"") == bytes([NUMBERS[kind.name], LEVELS.get(kind.name, 1), *[0] * 16])
 
 
 def test_an_entry_has_kind_level_session_and_number_before_its_body():

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.api.rpcs import rpcs_of
 from kvstore.server.auth.checks import RULES
-from kvstore.server.formats import LEVELS
+from kvstore.server.formats import LEVEL
 from kvstore.server.node.request import KINDS, Kind
 from tests.server.node.replica import Replica
 
@@ -12,7 +12,7 @@ from tests.server.node.replica import Replica
 def test_every_kind_has_a_row_with_its_own_name_and_a_known_level():
     assert set(KINDS) == set(Kind)
     assert len({spec.name for spec in KINDS.values()}) == len(Kind)
-    assert {spec.level for spec in KINDS.values()} <= set(LEVELS)
+    assert {spec.level for spec in KINDS.values()} <= set(range(1, LEVEL + 1))
 
 
 def test_every_kind_has_exactly_one_handler():

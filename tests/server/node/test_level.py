@@ -59,7 +59,9 @@ def test_a_wrapped_request_is_checked_and_stamped_by_its_inner_kind(
     single, monkeypatch, kind, user
 ):
     body = encode_as(Identity(user, 7), kind, b"")
-    assert request.level_of(encode(Kind.AS_USER, body)) == KINDS[kind].level
+    assert request.level_of(encode(Kind.AS_USER, body)) == max(
+        KINDS[Kind.AS_USER].level, KINDS[kind].level
+    )
     monkeypatch.setitem(KINDS, kind, replace(KINDS[kind], level=LEVEL + 1))
     with pytest.raises(EtcdError, match=f"needs cluster level {LEVEL + 1}"):
         single.member.propose(Kind.AS_USER, body, lambda _: None)

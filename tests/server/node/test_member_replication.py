@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.api.errors import TIMEOUT, TIMEOUT_DUE_TO_LEADER_FAIL
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest, PutResponse
-from kvstore.server.formats import OLDEST_LEVEL
+from kvstore.server.formats import LEVEL
 from kvstore.server.node.member import BATCH_S, LOST_ENTRIES_S, Limits
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.memory import MemoryBackend
@@ -171,7 +171,7 @@ def test_an_unreachable_follower_gets_no_entries_until_it_answers_a_heartbeat():
     assert [leader.member.reaches(node.id) for node in (other, follower)] == [True, False]
 
 
-@pytest.mark.parametrize("level", [None, OLDEST_LEVEL - 1])
+@pytest.mark.parametrize("level", [None, LEVEL])
 def test_only_a_leader_that_stays_proposes_decisions_of_its_own(level):
     group = Group()
     leader, follower, _ = group.nodes
@@ -179,7 +179,7 @@ def test_only_a_leader_that_stays_proposes_decisions_of_its_own(level):
         node.member.propose_as_leader(Kind.PUT, PUT, level)
         group.settle()
         assert follower.store.revision == 1 + (node is leader)
-    assert follower.entries[-1][2] == encode(Kind.PUT, PUT, level=level or OLDEST_LEVEL)
+    assert follower.entries[-1][2] == encode(Kind.PUT, PUT, level=level or 1)
     leader.member.transfer_leadership(follower.id)
     leader.member.propose_as_leader(Kind.PUT, PUT, level)
     group.settle()
