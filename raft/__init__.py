@@ -30,6 +30,7 @@ from raft.confchange import (
     decode,
     encode,
 )
+from raft.decisions import Decision, Discarded, Position, Refusal, Vote
 from raft.log import Log
 from raft.raft import Raft
 from raft.read_only import MAX_FORWARDED_BATCHES, MAX_PENDING_READS
@@ -78,6 +79,8 @@ __all__ = [
     "ConfChangeType",
     "ConfState",
     "Config",
+    "Decision",
+    "Discarded",
     "DropReason",
     "Entry",
     "EntryTerm",
@@ -86,6 +89,7 @@ __all__ = [
     "LostEntries",
     "Message",
     "MessageKind",
+    "Position",
     "Progress",
     "ProgressState",
     "ProposalDropped",
@@ -93,10 +97,12 @@ __all__ = [
     "RaftError",
     "ReadIndexDropped",
     "Ready",
+    "Refusal",
     "Role",
     "SnapshotMeta",
     "SoftState",
     "Transition",
+    "Vote",
     "awaits_first_commit",
     "decode_conf_change",
     "encode_conf_change",

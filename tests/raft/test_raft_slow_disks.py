@@ -59,7 +59,7 @@ def test_a_voter_supports_no_other_campaign_until_its_vote_is_durable():
     raft.step(Message(K.VOTE, 1, 2, 1))
     token = raft.ready().token
     raft.step(Message(K.PRE_VOTE, 1, 3, 2))
-    assert not raft.has_ready()
+    assert settle(raft) == []
     raft.persisted(token)
     raft.step(Message(K.PRE_VOTE, 1, 3, 2))
     assert [m.reject for m in settle(raft)] == [False]
