@@ -26,6 +26,10 @@ EXIT_ATTENTION: Final = 1
 EXIT_USAGE: Final = 2
 EXIT_CTRL_C: Final = 130
 _WIDTH: Final = 100
+_HEAD: Final = (
+    "NAME", "STATE", "ENDPOINT", "VERSION", "TERM", "COMMITTED", "APPLIED", "BEHIND", "READ",
+    "FSYNC", "DATABASE",
+)  # fmt: skip
 
 
 def parser(environment: Mapping[str, str] = os.environ) -> FlagParser:
@@ -81,8 +85,7 @@ async def _observe(settings: Settings) -> tuple[ClusterState, str]:
 
 def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
     """Return the summary, a table of members, and the problems with their commands."""
-    head = ("NAME", "STATE", "ENDPOINT", "VERSION", "BEHIND", "READ", "FSYNC", "DATABASE")
-    rows = [head, *(_row(member, state) for member in state.members)]
+    rows = [_HEAD, *(_row(member, state) for member in state.members)]
     parts = [printable(state.summary)]
     if any(member.answers for member in state.members):
         facts = filter(None, [_activity(state), printable(state.comparison.text)])
@@ -106,9 +109,10 @@ def _row(member: MemberState, state: ClusterState) -> tuple[str, ...]:
     size = "-" if member.db_bytes is None else f"{member.db_bytes / 2**20:,.1f} MiB"
     if member.db_bytes is not None and member.quota_bytes:
         size += f", {member.db_bytes / member.quota_bytes:.0%} of quota"
-    lag = "-" if member.lag is None else f"{member.lag:,}"
+    progress = (member.term or None, member.commit_index, member.applied_index, member.lag)
+    counts = ("-" if each is None else f"{each:,}" for each in progress)
     times = ("-" if ms is None else f"{ms:.1f} ms" for ms in (member.read_ms, member.fsync_ms))
-    return (member.name, role, member.endpoint or "-", member.version or "-", lag, *times, size)
+    return (member.name, role, member.endpoint or "-", member.version or "-", *counts, *times, size)
 
 
 def _activity(state: ClusterState) -> str:

@@ -43,6 +43,9 @@ function memberTable(cluster) {
   const ms = (value) => (value === null ? "–" : `${value.toFixed(1)} ms`);
   const columns = {
     Endpoint: (member) => name(member.endpoint || "–"),
+    Term: (member) => number(member.term || null),
+    Committed: (member) => number(member.commit_index),
+    Applied: (member) => number(member.applied_index),
     "Entries behind": (member) => number(member.lag),
     Read: (member) => ms(member.read_ms),
     Fsync: (member) => ms(member.fsync_ms),
