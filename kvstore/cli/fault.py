@@ -18,7 +18,7 @@ from kvstore.cli.local_cluster.fault_socket import Request, Response, connect, s
 from kvstore.cli.local_cluster.options_file import stored_flags
 from kvstore.cli.parser import Parser
 from kvstore.testing.access.security import ROOT
-from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
+from kvstore.testing.kinds.catalogue import CATALOGUE, OFFERED
 from kvstore.text import quantities
 
 EXIT_INTERRUPTED: Final = 130
@@ -52,7 +52,7 @@ def parser() -> Parser:
         command = commands.add_parser(name, help=summary, description=description)
         if fault:
             fault_options.add_parameters(command, fault)
-        if fault and not KINDS[name].instant:
+        if fault and not OFFERED[name].instant:
             command.add_argument(
                 "--for",
                 dest="for_s",
@@ -60,7 +60,7 @@ def parser() -> Parser:
                 metavar="DURATION",
                 help="heal the fault after this time, such as 10s; the command returns at once",
             )
-        if name == "heal" or (fault and KINDS[name].as_root):
+        if name == "heal" or (fault and OFFERED[name].as_root):
             for flag, text in (("user", "root or root:PASSWORD"), ("password", "root's password")):
                 variable = f"ETCDCTL_{flag.upper()}"
                 text_and_variable = f"{text}, if authentication is enabled ({variable})"

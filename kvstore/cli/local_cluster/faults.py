@@ -115,7 +115,7 @@ class LocalFaults:
     def _inject(self, request: Request) -> Response:
         if request.name not in CATALOGUE:
             raise ValueError("the cluster runs a version of kvstore without this fault")
-        if request.name == "kill":
+        if request.name in ("kill", "lag"):
             self._cluster.observe(self._cluster.members)
         if request.name == "rollback":
             self._check_added_members()

@@ -68,6 +68,9 @@ _SERVER: Final = {
         " bootstrapped, restored or started with --force-new-cluster.",
         "history",
     ),
+    "kvstore_server_first_log_index": _gauge(
+        "Index of the first entry in the log. A follower that lacks earlier ones needs a snapshot."
+    ),
     "kvstore_server_last_log_index": _gauge("Index of the last entry in the log."),
     "kvstore_server_last_log_term": _gauge("Term of the last entry in the log."),
     "kvstore_server_log_stalled": _gauge(

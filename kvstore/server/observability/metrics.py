@@ -123,6 +123,7 @@ class ServerMetrics:
             "etcd_server_proposals_failed_total": member.proposals.failed,
             "etcd_server_read_indexes_failed_total": member.reads.failed,
             "etcd_server_slow_read_indexes_total": member.reads.slow,
+            "kvstore_server_first_log_index": raft.first_index,
             "kvstore_server_last_log_index": raft.last_index,
             "kvstore_server_last_log_term": untagged(raft.log.last_term),
             "kvstore_server_log_stalled": int(member.log_stall.is_stalled),

@@ -33,6 +33,7 @@ from kvstore.system import needs_posix, silence_grpc_forks
 from kvstore.testing.access.admin import Admin
 from kvstore.testing.access.security import ROOT, User, parse_users
 from kvstore.testing.calls.own_user import OwnUser
+from kvstore.testing.clusters.lag import lag
 from kvstore.testing.clusters.member_faults import heal, kill, kill_together, pause, restart
 from kvstore.testing.clusters.rollback import replace_data, rollback, snapshot
 from kvstore.testing.faults.calls import (
@@ -79,8 +80,8 @@ class Cluster:
         tls: the files that a client needs, or None without TLS.
         root_password: the password of the user root. Set it if your test enables authentication
             without the `users` argument. These methods use it to log in: `client`, `async_client`,
-            `status`, `snapshot`, `compact_watch`, `expire_lease`, `nospace`, and the methods that
-            change the membership.
+            `status`, `snapshot`, `compact_watch`, `expire_lease`, `nospace`, `lag`, and the methods
+            that change the membership.
     """
 
     _new_layout: Callable[..., Layout] = Layout
@@ -368,6 +369,7 @@ class Cluster:
     kill = kill
     restart = restart
     pause = pause
+    lag = lag
     partition = partition
     cut = cut
     slow = slow

@@ -1,9 +1,11 @@
 """All kinds of faults by name."""
 
 from collections.abc import Iterable
+from dataclasses import replace
 from difflib import get_close_matches
 from typing import Final
 
+from kvstore.testing.clusters.lag import lag
 from kvstore.testing.kinds import cluster_kinds, program_kinds, recovery_kinds
 from kvstore.testing.kinds.kind import Kind, Mix
 
@@ -14,7 +16,9 @@ KINDS: Final = {
     if isinstance(kind, Kind)
 }
 """In definition order. Reordering the kinds changes which faults a seed draws."""
-CATALOGUE: Final = {name: kind.method for name, kind in KINDS.items() if kind.method}
+OFFERED: Final = KINDS | {"lag": replace(KINDS["kill"], name="lag", method=lag, as_root=True)}
+"""`KINDS`, and the faults that are injected only by hand."""
+CATALOGUE: Final = {name: kind.method for name, kind in OFFERED.items() if kind.method}
 """`Cluster`'s fault methods by name. ``kvstore fault`` and the reference read their signatures."""
 
 

@@ -33,8 +33,9 @@ def hiccup(self, number: Target, *, times: int = 2):
 
 if {"local", "ui"} & set(sys.orig_argv):
     from dataclasses import replace
-    from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
-    KINDS["hiccup"] = replace(KINDS["pause"], name="hiccup", method=hiccup, discards="its breath")
+    from kvstore.testing.kinds.catalogue import CATALOGUE, OFFERED
+    kind = replace(OFFERED["pause"], name="hiccup", method=hiccup, discards="its breath")
+    OFFERED["hiccup"] = kind
     CATALOGUE["hiccup"] = hiccup
 '''
 

@@ -41,8 +41,9 @@ def marked(directory, **variables):
 
 
 def test_the_catalogues_names_work_in_chaos_and_only_rollback_is_never_a_default():
-    assert set(CATALOGUE) <= set(ALL_FAULTS)
-    assert set(CATALOGUE) - {*PROGRAM_MIX, *FAULTS} == {"rollback"}
+    drawn = set(CATALOGUE) - {"lag"}
+    assert drawn <= set(ALL_FAULTS)
+    assert drawn - {*PROGRAM_MIX, *FAULTS} == {"rollback"}
 
 
 def test_a_seed_fixes_the_schedule_and_every_kind_comes_before_any_repeats():
