@@ -2,20 +2,31 @@
 
 import argparse
 import re
+import threading
 from collections.abc import Callable, Mapping
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
+from typing import Final
 
 from kvstore.cli import fault_options
 from kvstore.cli.fault_options import Option
 from kvstore.cli.local_cluster import fault_socket
+from kvstore.cli.raft_log.logs import Logs, local_members
+from kvstore.cli.raft_log.operations import Detail
+from kvstore.dashboard.arguments import Json
 from kvstore.dashboard.catalogue import Command, Faults, Field, Form
 from kvstore.dashboard.monitor.commands import shell_word
 from kvstore.testing.calls import rules
 from kvstore.testing.calls.proxy import OBSERVER
 from kvstore.testing.calls.reads import READ
-from kvstore.testing.kinds.catalogue import CATALOGUE, KINDS
+from kvstore.testing.kinds.catalogue import CATALOGUE, OFFERED
 from kvstore.testing.kinds.kind import Requires
 from kvstore.text import quantities
+
+_LOG_ROWS: Final = 12
+"""A fixed number, so that the rest of the page does not move."""
+_MAX_OPERATION_CHARACTERS: Final = 200
 
 
 def faults_of(data_dir: Path) -> Faults:
@@ -24,13 +35,23 @@ def faults_of(data_dir: Path) -> Faults:
         forms={name: _form(name) for name in CATALOGUE},
         parse=_parse,
         send=_send,
+        logs=partial(_logs, Logs(local_members(data_dir), _LOG_ROWS), threading.Lock()),
         command=f"kvstore fault --data-dir={shell_word(str(data_dir))}",
         exempt_agent=OBSERVER.decode(),
     )
 
 
+def _logs(logs: Logs, lock: threading.Lock, shows_keys: bool) -> Json:
+    with lock:
+        table = asdict(logs.table(Detail.KEYS if shows_keys else Detail.KIND, _LOG_ROWS))
+    for cell in (cell for column in table["columns"] for cell in column["cells"]):
+        if len(cell["text"]) > _MAX_OPERATION_CHARACTERS:
+            cell["text"] = cell["text"][:_MAX_OPERATION_CHARACTERS] + "…"
+    return table
+
+
 def _form(name: str) -> Form:
-    kind = KINDS[name]
+    kind = OFFERED[name]
     fault = CATALOGUE[name]
     return Form(
         name=name,
@@ -104,7 +125,7 @@ def _parse(name: str, texts: Mapping[str, str], duration: str) -> Command:
             positionals += words
     for_s = None
     if duration:
-        if KINDS[name].instant:
+        if OFFERED[name].instant:
             raise ValueError(f"{name} is over at once, so it takes no duration.")
         for_s = _convert("Duration", quantities.seconds, duration)
         flags.append(f"--for={duration}")

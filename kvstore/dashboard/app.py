@@ -14,7 +14,7 @@ from aiohttp.typedefs import Handler
 
 from kvstore import client
 from kvstore.client.settings import Settings
-from kvstore.dashboard import authorization, edits, events, history, keys, objects
+from kvstore.dashboard import authorization, edits, events, history, keys, logs, objects
 from kvstore.dashboard.arguments import Arguments, Json, Refused, text
 from kvstore.dashboard.catalogue import Faults
 from kvstore.dashboard.diff import diff
@@ -82,6 +82,8 @@ class Dashboard:
             "delete-prefix": partial(edits.delete_prefix, store),
             "revoke": leases.revoke,
         }
+        if faults:
+            self._reads["logs"] = partial(logs.page, faults, store)
         if experiments := self._experiments:
             self._reads |= {"faults": experiments.state, "catalogue": experiments.catalogue}
             self._writes |= {"fault": experiments.inject, "probe": experiments.switch_probe}

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 from kvstore.client.settings import Settings
+from kvstore.dashboard.arguments import Json
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +74,8 @@ class Faults:
     """Takes a fault's name, the texts of its fields, and a duration or "". Raises ValueError."""
     send: Callable[[Command, str], tuple[str, str]]
     """Blocks until a command has run. Takes root's password, and returns the output and error."""
+    logs: Callable[[bool], Json]
+    """Blocks until the ends of the Raft logs are read. Takes whether keys may be shown."""
     command: str
     """``kvstore fault`` with the flags that reach the same cluster."""
     exempt_agent: str

@@ -1,7 +1,5 @@
 """``kvstore fault`` on a running ``kvstore local``."""
 
-import contextlib
-import io
 import os
 import pty
 import re
@@ -10,24 +8,22 @@ import socket
 import stat
 import subprocess
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import grpc
 import pytest
 
-from kvstore.cli import fault as command
 from kvstore.cli.local_cluster.fault_socket import SOCKET_FILE
-from kvstore.client import Client, Tls
+from kvstore.client import Client
 from kvstore.pb import rpc_pb2
 from kvstore.testing.access.certs import Folder
 from kvstore.testing.access.security import User, enable_auth
 from kvstore.testing.kinds.catalogue import CATALOGUE
 from kvstore.testing.launch.processes import wait_until
+from tests.cli.fault_command import HANG_S, connect, fault, serving
 from tests.cli.local_process import ROOT, Local, local
 from tests.harness.ports import free_base_port
 
-HANG_S = 60
 LEADS = r"^(infra\d) \(pid (\d+)\) leads now\.$"
 
 
@@ -37,32 +33,9 @@ def _own_directory_and_no_login(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     monkeypatch.delenv("ETCDCTL_USER", raising=False)
 
 
-def fault(*words: str, code: int = 0) -> str:
-    """Run the command, check its exit code and return all that it printed."""
-    printed = io.StringIO()
-    with contextlib.redirect_stdout(printed), contextlib.redirect_stderr(printed):
-        try:
-            ended = command.main(words)
-        except SystemExit as exited:
-            ended = exited.code
-    assert ended == code, printed.getvalue()
-    return printed.getvalue()
-
-
 def named() -> str:
     """Return the line with which a fault names the default cluster."""
     return f"Cluster: {Path('.kvstore/local').absolute()}\n"
-
-
-@contextlib.contextmanager
-def serving(*options: str, port: int = 0) -> Iterator[Local]:
-    with local(Path.cwd(), *options, port=port) as cluster:
-        cluster.read_until("Ctrl-C stops")
-        yield cluster
-
-
-def connect(port: int, tls: Tls | None = None, **login: str) -> Client:
-    return Client(f"127.0.0.1:{port}", tls=tls, timeout_s=HANG_S, dial_timeout_s=HANG_S, **login)
 
 
 def first_leader(cluster: Local) -> tuple[str, int]:

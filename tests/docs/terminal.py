@@ -144,6 +144,8 @@ class Terminal(contextlib.ExitStack):
     def on_free_ports(self, text: str) -> str:
         """Return `text` with the ports that this terminal uses."""
         base = f"--base-port={self._base}"
-        text = re.sub(r"make cluster(?: ARGS=(\S+))?", rf"make cluster ARGS='{base} \1'", text)
+        text = re.sub(
+            r"make cluster(?: ARGS=(?:'(.*)'|(\S+)))?", rf"make cluster ARGS='{base} \1\2'", text
+        )
         text = text.replace("kvstore local", f"kvstore local {base}")
         return re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: str(self._ports[int(port[0])]), text)

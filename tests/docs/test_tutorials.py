@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.testing.launch.processes import wait_until
-from tests.docs.pages import Block, blocks, command, shows
+from tests.docs.pages import Block, blocks, command, commands, shows
 from tests.docs.shells import SHELLS
 from tests.docs.terminal import HANG_S, READY
 
@@ -76,6 +76,12 @@ def test_the_commands_for_a_local_cluster_work(terminal):
         terminal.follow(blocks(page, heading))
     terminal.close()
     terminal.follow(blocks(page, "Break links and calls"))
+
+
+def test_raft_behaves_as_its_guide_shows(terminal):
+    """Terms and indexes depend on who wins the first election, and a database lags a little."""
+    for each in commands(*blocks("docs/raft.md")):
+        terminal.run(each.omitting(r"(?<![\w/])\d+\b(?! bytes)|yes(?= +put fruit=blue| +no-op)"))
 
 
 @in_each_shell

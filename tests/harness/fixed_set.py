@@ -16,6 +16,7 @@ LONG_TESTS = (
     "docs/test_tutorials.py::test_the_readme_starts_a_cluster_that_survives_its_leader",
     "docs/test_tutorials.py::test_the_commands_for_a_local_cluster_work",
     "docs/test_tutorials.py::test_the_commands_for_scripts_work",
+    "docs/test_tutorials.py::test_raft_behaves_as_its_guide_shows",
     "cli/test_local.py",
     "cli/repair/test_printed_steps.py::test_a_majority_on_copies_from_the_same_run",
     "cli/repair/test_printed_steps.py::test_data_that_is_deleted_whole_while_in_use",

@@ -3,6 +3,7 @@
 import {app, call, Latest, notify} from "./api.js";
 import {catalogueView} from "./catalogue.js";
 import {draw, h} from "./dom.js";
+import {forgetLogs, logsView, pollLogs} from "./logs.js";
 import {picture, roleOf, toneOf} from "./picture.js";
 import {clock, name, number, visible} from "./text.js";
 import {alert, button, tile} from "./widgets.js";
@@ -23,8 +24,16 @@ const load = () => loading.run(async (signal) => {
   state = await call("faults", {}, {signal});
 });
 export const enter = load;
-export const leave = () => loading.abort();
-export const tick = () => loading.busy || load();
+
+export function leave() {
+  loading.abort();
+  forgetLogs();
+}
+
+export function tick() {
+  pollLogs();
+  if (!loading.busy) load();
+}
 
 async function act(kind, body) {
   if (acting) return;
@@ -149,6 +158,7 @@ export function view() {
         h("div.row.end", acting && h("span.dim", "Working…"),
           button("Heal everything", () => act("fault", {name: "heal"}), {class: broken && "solid", disabled: acting})))),
     probeView(),
+    logsView(),
     catalogueView(forms, state, showEffect),
     timelineView(),
   ];

@@ -56,7 +56,7 @@ def migrate(config: Config) -> None:
     wal_dir = Path(config.wal_dir or f"{config.data_dir}/member/wal")
     database = Path(config.data_dir, "member", "snap", "db")
     try:
-        versions = {_version(path) for path in _files(wal_dir, _SEGMENTS)}
+        versions = {segment_version(path) for path in _files(wal_dir, _SEGMENTS)}
     except OSError as error:
         raise StorageError(f"cannot read the log in {wal_dir}: {error}") from error
     committed = LOG.newest in versions and os.path.isdir(wal_dir / STAGING)
@@ -117,7 +117,7 @@ def _replace_log(wal_dir: Path, database: Path, min_ttl_s: int) -> None:
 def _finish(wal_dir: Path, database: Path) -> None:
     sync_directory(str(wal_dir))  # the new segment must be durable before the old ones go
     for path in _files(wal_dir, _SEGMENTS):
-        if _version(path) == format1.VERSION:
+        if segment_version(path) == format1.VERSION:
             path.unlink()
     sync_directory(str(wal_dir))
     with closing(LmdbBackend(database)) as backend:
@@ -205,7 +205,7 @@ def _write_log(staging: Path, old: Recovered, batches: list[Batch]) -> None:
             wal.append([batch])
 
 
-def _version(segment: Path) -> int | None:
+def segment_version(segment: Path) -> int | None:
     """Return the format of a segment; None if it is damaged or not ours, such as one of etcd's."""
     with segment.open("rb") as file:
         data = file.read(_HEADER_BYTES)

@@ -18,7 +18,7 @@ from lmdb.verify import verify
 
 from kvstore.server.storage.backend.contract import LEASES, META, REVISIONS, TABLES
 from kvstore.server.storage.backend.lmdb import LmdbBackend
-from kvstore.server.storage.backend.pages import _last_commit, check_pages
+from kvstore.server.storage.backend.pages import check_pages, last_commit
 from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import CorruptBackend
 from tests.harness.sampling import rest_long
@@ -130,7 +130,7 @@ def test_without_syncs_a_table_that_is_gone_with_its_sum_is_refused(tmp_path, pa
 @pytest.mark.parametrize("part", ["keys", "pages", "count"])
 def test_lists_of_free_pages_that_would_mislead_a_commit_are_refused(tmp_path, part):
     def damage(content):
-        leaf = _last_commit(content).free.root * PAGE_BYTES
+        leaf = last_commit(content).free.root * PAGE_BYTES
         count = leaf + struct.unpack_from("H", content, leaf + HEADER)[0] + 16  # header and key
         if part == "count":
             content[count] += 1

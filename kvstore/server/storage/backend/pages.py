@@ -30,16 +30,16 @@ from typing import Final, NamedTuple
 
 from kvstore.server.storage.errors import BackendFailed, CorruptBackend
 
-_PAGE: Final = Struct("=QHHHH")
-_NODE: Final = Struct("=HHHH")
-_TREE: Final = Struct("=IHHQQQQQ")
+PAGE: Final = Struct("=QHHHH")
+NODE: Final = Struct("=HHHH")
+TREE: Final = Struct("=IHHQQQQQ")
 _META: Final = Struct("=II16x48s48sQQ")
 _NUMBER: Final = Struct("=Q")
 
 _MAGIC: Final = 0xBEEFC0DE
 _VERSION: Final = 1
 _META_PAGES: Final = 2
-_NO_PAGE: Final = 2**64 - 1
+NO_PAGE: Final = 2**64 - 1
 """The root page number of an empty tree."""
 _BRANCH = 1
 _LEAF = 2
@@ -55,7 +55,7 @@ _NUMBERS: Final = 8
 _AFTER_ALL_KEYS: Final = b"\xff" * 512
 
 
-class _Tree(NamedTuple):
+class Tree(NamedTuple):
     page_bytes: int
     flags: int
     depth: int
@@ -69,13 +69,13 @@ class _Tree(NamedTuple):
 class _Meta(NamedTuple):
     """The content of a meta page, which describes one commit."""
 
-    free: _Tree
-    tables: _Tree
+    free: Tree
+    tables: Tree
     last_page: int
 
 
 def is_lmdb(head: bytes) -> bool:
-    return head.startswith(struct.pack("=I", _MAGIC), _PAGE.size)
+    return head.startswith(struct.pack("=I", _MAGIC), PAGE.size)
 
 
 def check_pages(path: str) -> None:
@@ -102,7 +102,7 @@ def check_pages(path: str) -> None:
 
 def _check(path: str, content: memoryview) -> None:
     try:
-        meta = _last_commit(content)
+        meta = last_commit(content)
         if meta is not None:
             with content[: len(content) & -2].cast("H") as words:
                 _Walk(path, content, words, meta).check()
@@ -111,17 +111,17 @@ def _check(path: str, content: memoryview) -> None:
         raise CorruptBackend("", b"", f"{path}: {reason} ({len(content)} bytes)") from error
 
 
-def _last_commit(content: memoryview) -> _Meta | None:
+def last_commit(content: memoryview) -> _Meta | None:
     """Return the content of the newer meta page, None if the file has another format."""
     commits: list[tuple[int, _Meta]] = []
     page_bytes = 0
     for page in range(_META_PAGES):
         magic, version, free, tables, last_page, transaction = _META.unpack_from(
-            content, page * page_bytes + _PAGE.size
+            content, page * page_bytes + PAGE.size
         )
         if (magic, version) != (_MAGIC, _VERSION):
             return None
-        meta = _Meta(_Tree(*_TREE.unpack(free)), _Tree(*_TREE.unpack(tables)), last_page)
+        meta = _Meta(Tree(*TREE.unpack(free)), Tree(*TREE.unpack(tables)), last_page)
         page_bytes = meta.free.page_bytes
         commits.append((transaction, meta))
     return max(commits, key=lambda commit: commit[0])[1]
@@ -154,7 +154,7 @@ class _Walk:
             for flags, _, value in self._nodes(leaf):
                 if flags != _TABLE:
                     raise self._damaged(leaf, "it has a value in place of a table")
-                self._check_tree(_Tree(*_TREE.unpack_from(self._content, value)))
+                self._check_tree(Tree(*TREE.unpack_from(self._content, value)))
         transaction = 0
         for leaf in self._check_tree(self._meta.free, ordered=False):
             for flags, size, value in self._nodes(leaf):
@@ -166,7 +166,7 @@ class _Walk:
     def _check_free(self, leaf: int, flags: int, size: int, value: int) -> None:
         """Check one list of free pages: their count, then their numbers in falling order."""
         if flags == _BIG:
-            value = self._number(value) * self._page_bytes + _PAGE.size
+            value = self._number(value) * self._page_bytes + PAGE.size
         pages = struct.unpack_from(f"={size // _NUMBER.size}Q", self._content, value)
         free = list(pages[1 : 1 + pages[0]])
         for page in free:
@@ -175,14 +175,14 @@ class _Walk:
         if len(free) != pages[0] or free != sorted(free, reverse=True):
             raise self._damaged(leaf, "its list of free pages is invalid")
 
-    def _check_tree(self, tree: _Tree, *, ordered: bool = True) -> list[int]:
+    def _check_tree(self, tree: Tree, *, ordered: bool = True) -> list[int]:
         """Check a tree and return its leaves in order.
 
         `ordered` means that keys sort as bytes, as they do in all but the tree of free pages.
         """
         if tree.flags & _ORDERS != (0 if ordered else _NUMBERS):
             raise self._damaged(tree.root, f"the tree below it has the flags {tree.flags}")
-        if tree.root == _NO_PAGE:
+        if tree.root == NO_PAGE:
             return []
         pages = [tree.root]
         bounds = [b"", _AFTER_ALL_KEYS]
@@ -213,8 +213,8 @@ class _Walk:
     def _check_leaves(self, pages: list[int], bounds: list[bytes], *, ordered: bool) -> int:
         """Check the lowest level of a tree and return the number of entries."""
         content = self._content
-        unpack_node = _NODE.unpack_from
-        header = _NODE.size
+        unpack_node = NODE.unpack_from
+        header = NODE.size
         entries = 0
         for page, (start, end) in zip(pages, pairwise(bounds), strict=True):
             self._visit(page)
@@ -243,38 +243,38 @@ class _Walk:
     def _check_overflow(self, page: int, size: int, position: int) -> None:
         """Check the pages of one large value. The number of its first page is at `position`."""
         first = self._number(position)
-        count = (_PAGE.size + size - 1) // self._page_bytes + 1
+        count = (PAGE.size + size - 1) // self._page_bytes + 1
         if (first + count) * self._page_bytes > len(self._content):
             raise IndexError("end of a value")
         for number in range(first, first + count):
             self._visit(number)
-        number, _, kind, _, _ = _PAGE.unpack_from(self._content, first * self._page_bytes)
+        number, _, kind, _, _ = PAGE.unpack_from(self._content, first * self._page_bytes)
         if (number, kind) != (first, _OVERFLOW):
             raise self._damaged(first, f"it does not hold the value that page {page} refers to")
 
     def _header(self, page: int, kind: int) -> tuple[int, list[int]]:
         """Check a page's header. Return where its nodes begin, and their offsets in key order."""
         start = page * self._page_bytes
-        number, _, actual_kind, lower, upper = _PAGE.unpack_from(self._content, start)
+        number, _, actual_kind, lower, upper = PAGE.unpack_from(self._content, start)
         if number != page or actual_kind != kind:
             raise self._damaged(page, f"found page {number} of kind {actual_kind} instead")
-        if not _PAGE.size < lower <= upper < self._page_bytes:
+        if not PAGE.size < lower <= upper < self._page_bytes:
             raise self._damaged(page, "its header is invalid")
-        return upper, self._words[(start + _PAGE.size) // 2 : (start + lower) // 2].tolist()
+        return upper, self._words[(start + PAGE.size) // 2 : (start + lower) // 2].tolist()
 
     def _nodes(self, leaf: int) -> Iterator[tuple[int, int, int]]:
         """Yield flags, size and position of each value in a checked leaf."""
         for offset in self._header(leaf, _LEAF)[1]:
             at = leaf * self._page_bytes + offset
-            low, high, flags, key = _NODE.unpack_from(self._content, at)
-            yield flags, low | high << 16, at + _NODE.size + key
+            low, high, flags, key = NODE.unpack_from(self._content, at)
+            yield flags, low | high << 16, at + NODE.size + key
 
     def _key(self, page: int, offset: int) -> bytes:
-        at = page * self._page_bytes + offset + _NODE.size
+        at = page * self._page_bytes + offset + NODE.size
         return bytes(self._content[at : at + self._words[at // 2 - 1]])
 
     def _child(self, page: int, offset: int) -> int:
-        low, middle, high, _ = _NODE.unpack_from(self._content, page * self._page_bytes + offset)
+        low, middle, high, _ = NODE.unpack_from(self._content, page * self._page_bytes + offset)
         return int(low | middle << 16 | high << 32)
 
     def _number(self, position: int) -> int:

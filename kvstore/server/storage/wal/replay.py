@@ -9,7 +9,7 @@ Every frame is checked, but one at a time, and applied entries are dropped on th
 So a start takes less memory than the member that wrote the log had.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -48,6 +48,8 @@ class Retention(NamedTuple):
 
     applied: int = 0
     catchup_entries: int = 0
+    catchup_bytes: int | None = None
+    """The most that those may take; by default `APPLIED_BYTES`."""
 
 
 WHOLE_LOG = Retention()
@@ -148,12 +150,14 @@ class Replay:
     entries: list[Entry] = field(default_factory=list)
     last_frame: bytes = b""
     """The last valid frame of the last segment, as it is stored."""
+    snapshot_index: int = 0
+    """The index of the last snapshot that the segments record."""
 
     def add(self, batch: Batch) -> None:
         self.state.check(batch)
         self.state.follow(batch)
         if batch.snapshot is not None:
-            self.base_index = batch.snapshot.index
+            self.base_index = self.snapshot_index = batch.snapshot.index
             self.base_term = batch.snapshot.term
             self.entries = []
         if batch.entries:
@@ -164,7 +168,7 @@ class Replay:
         keep_from = min(retention.applied - self.base_index, len(self.entries)) - 1
         oldest_wanted = max(0, retention.applied - retention.catchup_entries - self.base_index)
         size = 0
-        while keep_from > oldest_wanted and size < APPLIED_BYTES:
+        while keep_from > oldest_wanted and size < (retention.catchup_bytes or APPLIED_BYTES):
             size += len(self.entries[keep_from][2])
             keep_from -= 1
         if keep_from > 0:
@@ -198,19 +202,31 @@ def replay(files: Iterable[tuple[str, Content]], retention: Retention = WHOLE_LO
     """Replay segments, given as (path, content) in the order of their names."""
     log = Replay()
     for path, data in files:
-        segment = _read_header(path, data)
-        _join(log, segment)
-        trimmed_at = 0
-        for offset, frame in _scan(segment, data):
-            _apply(log, path, offset, frame)
-            if frame.end - trimmed_at >= TRIM_BYTES:
-                log.trim(retention)
-                trimmed_at = frame.end
-        log.trim(retention)
-        log.segments.append(segment)
-        log.last_frame = data[segment.last_frame : segment.end]
+        begin_segment(log, path, data)
+        replay_frames(log, data, lambda: retention)
     _check_end(log)
     return log
+
+
+def begin_segment(log: Replay, path: str, data: Content) -> None:
+    segment = _read_header(path, data)
+    _join(log, segment)
+    log.segments.append(segment)
+
+
+def replay_frames(log: Replay, data: Content, retention: Callable[[], Retention]) -> None:
+    """Replay the frames of the last segment that have not been replayed yet."""
+    segment = log.segments[-1]
+    trimmed_at = segment.end
+    try:
+        for offset, frame in _scan(segment, data):
+            _apply(log, segment.path, offset, frame)
+            if frame.end - trimmed_at >= TRIM_BYTES:
+                log.trim(retention())
+                trimmed_at = frame.end
+    finally:
+        log.last_frame = data[segment.last_frame : segment.end]
+    log.trim(retention())
 
 
 def _read_header(path: str, data: Content) -> Segment:

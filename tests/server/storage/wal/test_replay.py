@@ -201,4 +201,4 @@ def test_a_log_is_trimmed_at_regular_distances_and_at_its_end(monkeypatch, frame
     monkeypatch.setattr(Replay, "trim", observed)
     monkeypatch.setattr(replay_module, "TRIM_BYTES", frames_between * frame_bytes)
     assert replay([segment.file()], Retention(5, 2)).base_index == 3
-    assert trimmed_at == [*(at for at in range(1, 7) if (at + 1) % frames_between == 0), 6]
+    assert trimmed_at == [*(at for at in range(1, 7) if at % frames_between == 0), 6]
