@@ -17,6 +17,7 @@ from kvstore.system.console import print_text
 from kvstore.text.table import table
 
 _MIN_CELL_WIDTH: Final = 24
+_PIPE_WIDTH: Final = 200
 _LEGEND: Final = "Each entry begins with its term. A ? means that it is not known to be committed."
 
 
@@ -85,13 +86,14 @@ def one_log(logs: Table) -> str:
     return table(rows)
 
 
-def side_by_side(logs: Table, cell_width: int | None) -> str:
+def side_by_side(logs: Table) -> str:
+    room = shutil.get_terminal_size((_PIPE_WIDTH, 0)).columns - len("INDEX")
+    width = max(room // len(logs.columns) - 2, _MIN_CELL_WIDTH)
+
     def text(cell: Cell) -> str:
         mark = " " if cell.is_committed else "?"
         whole = f"{cell.term}{mark} {cell.text}" if cell.term else cell.text
-        return (
-            whole if not cell_width or len(whole) <= cell_width else f"{whole[: cell_width - 1]}…"
-        )
+        return whole if len(whole) <= width else f"{whole[: width - 1]}…"
 
     names = (
         each.name if each.error else f"{each.name} (term {each.term})" for each in logs.columns
@@ -117,8 +119,6 @@ def main(arguments: Sequence[str]) -> int:
         return 1
     failed = [column for column in logs.columns if column.error]
     if len(failed) < len(logs.columns):
-        share = (shutil.get_terminal_size().columns - len("INDEX  ")) // len(logs.columns) - 2
-        width = max(share, _MIN_CELL_WIDTH) if sys.stdout.isatty() else None
-        print_text((side_by_side(logs, width) if len(logs.columns) > 1 else one_log(logs)) + "\n")
+        print_text((side_by_side(logs) if len(logs.columns) > 1 else one_log(logs)) + "\n")
     sys.stderr.writelines(f"kvstore log: {column.name}: {column.error}\n" for column in failed)
     return 1 if failed else 0

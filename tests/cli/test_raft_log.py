@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cli import log as command
+from kvstore.cli.raft_log.logs import Cell, Column, Table
 from kvstore.cli.raft_log.operations import Detail, describe
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.apply.users import encode_login, encode_operation
@@ -70,6 +71,13 @@ def test_no_password_hash_or_token_is_shown():
 def test_any_entry_gives_one_printable_line(entry_kind, kind, body, key):
     assert describe((1, entry_kind, encode(kind, body, level=1)), Detail.VALUES).isprintable()
     assert line(Kind.PUT, pb.PutRequest(key=key, value=body), Detail.VALUES).isprintable()
+
+
+def test_side_by_side_fits_the_terminal(monkeypatch):
+    monkeypatch.setenv("COLUMNS", "80")
+    columns = [Column(name, 2, cells=[Cell("put " + "x" * 9999, 2)]) for name in "ab"]
+    _, row, *_ = command.side_by_side(Table([7], columns)).splitlines()
+    assert 75 < len(row) <= 80 and row.count("2? put x") == row.count("…") == 2
 
 
 def test_mistakes_are_named(log, tmp_path):
