@@ -120,8 +120,9 @@ def judge(
     denied: Collection[str] = (),
     patience_s: float | None = None,
     control: Recording | None = None,
+    needs_fault: bool = True,
 ) -> Verdict:
-    """Judge by the exits, by the checks, and by whether a fault had an impact."""
+    """Judge by the exits, by the checks, and with `needs_fault` by whether one had an impact."""
     run = Run(recording, patience_s)
     results = []
     crashes = []
@@ -142,7 +143,8 @@ def judge(
         validity = Validity.INVALID
         reason = (failure + circumstances) or _errors_words(errors)
     else:
-        why = _why_unknown(run, crashes, strict=strict) if touching else "no fault touched it"
+        untouched = needs_fault and not touching
+        why = "no fault touched it" if untouched else _why_unknown(run, crashes, strict=strict)
         reason = (never_wrote(recording) if run.on_kubernetes else "") or why
         if not reason and (doubt := _doubt(run, results)):
             reason = doubt.text

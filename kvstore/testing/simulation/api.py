@@ -5,7 +5,7 @@ import functools
 import inspect
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from typing import Any, Concatenate
+from typing import Any, Concatenate, cast
 
 from kvstore.client import AsyncClient
 from kvstore.testing.access.security import ROOT, User
@@ -22,9 +22,23 @@ from kvstore.testing.simulation.world import World
 from kvstore.testing.world.aio import do_nothing
 
 
+def _asks_for_faults[F: Callable[..., Any]](method: F) -> F:
+    """Note the call at once, so that it counts even if it misses or is never awaited."""
+
+    @functools.wraps(method)
+    def call(self: Simulation, /, *args: Any, **kwargs: Any) -> Any:
+        __tracebackhide__ = True
+        self._cluster.faults_asked = True
+        return method(self, *args, **kwargs)
+
+    is_coroutine = inspect.iscoroutinefunction(method)
+    return cast("F", inspect.markcoroutinefunction(call) if is_coroutine else call)
+
+
 def _of_cluster[**P, T](
     method: Callable[Concatenate[Backend, P], T],
 ) -> Callable[Concatenate[Simulation, P], T]:
+    @_asks_for_faults
     @functools.wraps(method)
     def call(self: Simulation, /, *args: P.args, **kwargs: P.kwargs) -> T:
         __tracebackhide__ = True
@@ -82,6 +96,7 @@ class Simulation:
         process.start()
         return process
 
+    @_asks_for_faults
     async def chaos(
         self, seconds: float = 20, *, faults: Iterable[str] = (), without: Iterable[str] = ()
     ) -> None:
@@ -140,6 +155,7 @@ class Simulation:
         defaults: dict[str, Any] = {"endpoints": endpoints, "user": user, "password": password}
         return AsyncClient(**defaults | options)
 
+    @_asks_for_faults
     def kill(self, *targets: Target) -> Injection:
         """Kill members or processes. Healing starts them again.
 
@@ -149,6 +165,7 @@ class Simulation:
         """
         return self._cluster.kill(*targets)
 
+    @_asks_for_faults
     def restart(self, *targets: Target) -> Injection:
         """Restart members or processes.
 
@@ -157,10 +174,12 @@ class Simulation:
         """
         return self._cluster.restart(*targets)
 
+    @_asks_for_faults
     def pause(self, target: Target) -> Injection:
         """Freeze a member or a process until healed. Raises FaultMissed if it is not running."""
         return self._cluster.pause(target)
 
+    @_asks_for_faults
     def disconnect(self, name: str) -> Injection:
         """Cut a process off from all members. Traffic is held back until the fault is healed."""
         return self._cluster.disconnect(name)
@@ -169,6 +188,7 @@ class Simulation:
         """Return a snapshot of the store, which you can pass to `rollback`."""
         return self._cluster.snapshot()
 
+    @_asks_for_faults
     def rollback(self, snapshot: bytes) -> Injection:
         """Restart all members from a snapshot: later writes are lost and revisions go back."""
         return self._cluster.rollback(snapshot)

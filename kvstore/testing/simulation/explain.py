@@ -81,6 +81,8 @@ def doubt(outcome: Outcome, name: str, checks: Sequence[str], seeds: int) -> str
 
 def hits(outcome: Outcome) -> str:
     """Say whether the faults of a replay still reach the program."""
+    if not outcome.faults_asked:
+        return "The test asked for no fault."
     touching = outcome.verdict.touching
     planned = outcome.steps if outcome.plan.steps is None else outcome.plan.steps
     missed = Counter(step.name for step in planned)

@@ -103,10 +103,15 @@ class _RecordedInjections(Injections):
 
 
 class SimulatedCluster:
-    """The simulated counterpart of `Cluster`."""
+    """The simulated counterpart of `Cluster`.
+
+    Attributes:
+        faults_asked: the test has called chaos or a fault, even if that had nothing to hit.
+    """
 
     def __init__(self, world: World, users: Mapping[str, User]) -> None:
         self._world = world
+        self.faults_asked = False
         self.members = world.members.all
         self.calls = world.proxy
         self.links = world.members.links

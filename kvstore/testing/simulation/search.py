@@ -65,8 +65,9 @@ def simulate[**P](
     A seed fails if the test or a process raises, or if a built-in check finds an error in the
     program's calls to the cluster. As soon as one seed fails, `simulate` stops and raises that
     seed's exception, together with a timeline and a command that replays the seed. If the test has
-    proved nothing, for example because no fault affected the program, or if the checks cannot
-    judge a lost watch or key, `simulate` raises AssertionError.
+    proved nothing, for example because none of its faults affected the program, or if the checks
+    cannot judge a lost watch or key, `simulate` raises AssertionError. A test that asks for no
+    fault can pass.
     """
     if callable(seeds):
         raise TypeError("write @simulate(), with parentheses")
@@ -205,7 +206,8 @@ class _Search:
                     return result
                 tally.add(result)
                 untouched = untouched + 1 if result.untouched else 0
-                if untouched and (not isinstance(seeds, int) or untouched == MAX_UNTOUCHED):
+                limit = MAX_UNTOUCHED if isinstance(seeds, int) else 1
+                if tally.faults_asked and untouched >= limit:
                     which = (
                         f"{untouched} seeds in a row" if untouched > 1 else f"seed {result.seed}"
                     )

@@ -126,7 +126,7 @@ class Result:
 
     Attributes:
         error: its failure in words, or "".
-        unproven: why it proves too little, although faults touched the program.
+        unproven: why it proves too little, although faults touched the program or none was due.
         untouched: why no fault touched the program, or "".
         outcome: the full outcome, or None if a worker process ran the seed.
     """
@@ -135,6 +135,7 @@ class Result:
     error: str = ""
     unproven: str = ""
     untouched: str = ""
+    faults_asked: bool = True
     scripted: bool = False
     faults: Counter[str] = field(default_factory=Counter)
     work: Work = field(default_factory=Work)
@@ -150,11 +151,13 @@ class Result:
         verdict = outcome.verdict
         if outcome.error is not None:
             return cls(outcome.plan.seed, repr(outcome.error), outcome=outcome)
-        unknown = verdict.validity is Validity.UNKNOWN
+        unknown = verdict.validity is Validity.UNKNOWN and not verdict.doubt
+        missed = outcome.faults_asked and not verdict.touching
         return cls(
             seed=outcome.plan.seed,
-            unproven=verdict.reason if unknown and verdict.touching and not verdict.doubt else "",
+            unproven=verdict.reason if unknown and not missed else "",
             untouched="" if verdict.touching else _why_untouched(outcome),
+            faults_asked=outcome.faults_asked,
             scripted=recording.scripted,
             faults=Counter(fault.name for fault in recording.faults if fault.effect),
             work=Work.of(recording, verdict.history),
@@ -168,9 +171,7 @@ class Result:
 
 def _why_untouched(outcome: Outcome) -> str:
     if not outcome.recording.faults and not outcome.steps:
-        return (
-            "none was injected while it ran; call await sim.chaos() or a fault such as sim.kill()"
-        )
+        return "none was injected while it ran; await sim.chaos(), or give the fault a target"
     if not any(process.calls for process in outcome.recording.processes):
         return "no process called the cluster"
     return "keep it calling the cluster while they last, with the keys that they select"
@@ -180,7 +181,7 @@ class Tally:
     """Totals over the seeds that have not failed.
 
     Attributes:
-        passed: the number of seeds in which a fault touched the program.
+        faults_asked: the test has asked for a fault in any seed.
         examples: for each check, the first seed with its gravest finding.
         found: for each check, the number of seeds with a finding.
         in_doubt: the seeds with a loss that the checks cannot judge.
@@ -190,7 +191,8 @@ class Tally:
 
     def __init__(self) -> None:
         self.seeds: list[int] = []
-        self.passed = 0
+        self.faults_asked = False
+        self._touched = 0
         self._scripted = True
         self.faults: Counter[str] = Counter()
         self.work = Work()
@@ -201,10 +203,16 @@ class Tally:
         self.reached: Counter[str] = Counter()
         self.unfelt: frozenset[str] | None = None
 
+    @property
+    def passed(self) -> int:
+        """The number of seeds that count. If the test asks for faults, one must touch it."""
+        return self._touched if self.faults_asked else len(self.seeds)
+
     def add(self, result: Result) -> None:
         self.seeds.append(result.seed)
+        self.faults_asked |= result.faults_asked
         if not result.untouched:
-            self.passed += 1
+            self._touched += 1
         self._scripted &= result.scripted
         self.faults.update(result.faults)
         self.work.add(result.work)
@@ -221,6 +229,8 @@ class Tally:
 
     def idle(self) -> str:
         """See `Work.idle`. A test that only fails its own calls on purpose is exempt."""
+        if not self.faults_asked and not self.work.successes:
+            return "no process called the cluster"
         own_calls = self._scripted and set(self.work.successes) == {"test"}
         return "" if own_calls else self.work.idle()
 
@@ -237,7 +247,7 @@ class Tally:
         """Yield the summary, without its heading and the findings."""
         work = self.work
         faults = ", ".join(f"{name} {times:,}" for name, times in self.faults.most_common())
-        yield f"faults: {faults or 'none'}"
+        yield f"faults: {faults or 'none'}" if self.faults_asked else "faults: none were asked for"
         calls = f"{work.successes.total():,} succeeded, {work.errors.total():,} failed"
         yield f"calls: {calls}; writes: {work.writes:,}; locks taken: {work.locks:,}"
         if idle := [name for name, successes in work.successes.items() if not successes]:

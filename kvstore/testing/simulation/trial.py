@@ -89,6 +89,7 @@ class Outcome:
         steps: the steps of chaos that began.
         unfelt: see `Chaos.unfelt`.
         reached, broken: see `Invariants`.
+        faults_asked: see `SimulatedCluster`.
     """
 
     plan: Plan
@@ -100,6 +101,7 @@ class Outcome:
     verdict: Verdict
     reached: dict[str, bool]
     broken: tuple[str, int, list[Span]] | None
+    faults_asked: bool
 
     @property
     def drawn(self) -> Plan:
@@ -140,14 +142,16 @@ class Test:
             return outcome
         run_control = partial(_Trial.run_control, duration_ns=verdict.control_ns)
         control = self._in_new_world(replace(plan, steps=frozenset()), run_control)
-        verdict = self.judge(outcome.recording, control)
+        verdict = self.judge(outcome.recording, control, needs_fault=outcome.faults_asked)
         if outcome.error is None or isinstance(outcome.error, CheckFailed):
             outcome = replace(
                 outcome, error=CheckFailed(verdict.reason) if verdict.errors else None
             )
         return replace(outcome, verdict=verdict)
 
-    def judge(self, recording: Recording, control: Recording | None = None) -> Verdict:
+    def judge(
+        self, recording: Recording, control: Recording | None = None, *, needs_fault: bool
+    ) -> Verdict:
         return judge(
             recording,
             strict=self.strict,
@@ -155,6 +159,7 @@ class Test:
             denied=self.denied,
             patience_s=self.patience_s,
             control=control,
+            needs_fault=needs_fault,
         )
 
     def _in_new_world[T](self, plan: Plan, run: Callable[[_Trial], T], *, echo: bool = False) -> T:
@@ -233,7 +238,8 @@ class _Trial:
         chaos = self._chaos
         invariants = world.invariants
         ended = (self._plan, error, digest, chaos.begun, chaos.unfelt())
-        return Outcome(*ended, recording, verdict, invariants.reached, invariants.broken)
+        judged = (recording, verdict, invariants.reached, invariants.broken)
+        return Outcome(*ended, *judged, self._cluster.faults_asked)
 
     def run_control(self, duration_ns: int) -> Recording | None:
         """Run the test without faults for a fixed time. Return None if a process fails."""
@@ -313,7 +319,8 @@ class _Trial:
         return replace(recording, has_refusals=True, scripted=not self._chaos.seconds)
 
     def _judge(self) -> Verdict:
-        verdict = self._test.judge(recording := self._recording())
+        recording = self._recording()
+        verdict = self._test.judge(recording, needs_fault=self._cluster.faults_asked)
         self._judged = recording, verdict
         # A control run may clear these errors, so they must not end the wait for other incidents.
         return replace(verdict, errors=()) if verdict.needs_control else verdict

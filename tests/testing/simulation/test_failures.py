@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client import AsyncClient, ClientError, Compacted
-from kvstore.testing import simulate
+from kvstore.testing import FaultMissed, simulate
 from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.kinds.steps import Step
 from kvstore.testing.simulation import watchdog
@@ -261,8 +261,10 @@ def test_a_busy_loop_ends_at_its_line(monkeypatch):
 @pytest.mark.medium
 def test_a_run_that_no_fault_touches_does_not_pass():
     @simulate(seeds=[1])
-    async def without_faults(sim):
+    async def nothing_to_hit(sim):
         await sim.async_client().put("a", "1")
+        with contextlib.suppress(FaultMissed):
+            sim.expire_lease()
 
     @simulate(seeds=[1])
     async def too_late(sim):
@@ -285,7 +287,7 @@ def test_a_run_that_no_fault_touches_does_not_pass():
     with pytest.raises(AssertionError, match=r"pause-holder had nothing .* needs a leased key"):
         without_a_lock()
     with pytest.raises(AssertionError, match=r"no fault touched .*: none was injected"):
-        without_faults()
+        nothing_to_hit()
     with pytest.raises(AssertionError, match=r"no fault touched .*: keep it calling"):
         too_late()
 

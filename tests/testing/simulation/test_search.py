@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import ctypes
+import itertools
 import json
 import os
 import pty
@@ -16,6 +17,7 @@ import pytest
 from kvstore.client import AsyncClient, Client, ClientError
 from kvstore.system import process_table
 from kvstore.testing import simulate
+from kvstore.testing.checks import verdict
 from kvstore.testing.simulation.settings import Settings, using
 from tests.testing.simulation import misuse, programs
 from tests.testing.simulation.once import failure, simulated
@@ -181,6 +183,59 @@ def test_a_fault_after_the_last_call_counts_only_if_the_test_has_chosen_it():
     assert search(scenario_with(chosen), [1]).startswith("1 seed passed")
     drawn = scenario_with(lambda sim: sim.chaos(seconds=2, faults=["pause-copy"]))
     assert search(drawn, [1]).startswith("FAILED: no fault touched the program")
+
+
+@pytest.mark.parametrize("options", [{}, {"strict": True}, {"deny": ["warnings"]}])
+def test_a_test_that_asks_for_no_fault_sees_a_ttl_run_out(options, capsys):
+    async def web():
+        async with AsyncClient() as etcd:
+            await etcd.put("session", "open", ttl=60)
+            await asyncio.Event().wait()
+
+    @simulate(seeds=1, **options)
+    async def test(sim):
+        sim.spawn("web", web)
+        await asyncio.sleep(59)
+        assert await sim.async_client().value("session") == "open"
+        await asyncio.sleep(4)
+        assert await sim.async_client().value("session") is None
+
+    test()
+    assert capsys.readouterr().out.startswith("1 seed passed (1).\nfaults: none were asked for\n")
+
+
+def test_a_test_without_faults_fails_if_it_ends_before_any_call():
+    async def scenario(sim):
+        sim.spawn("w", asyncio.sleep, 10)
+
+    assert search(scenario, 2).endswith("nothing in 2 seeds: no process called the cluster")
+
+
+def test_a_test_without_faults_fails_if_a_check_has_crashed(monkeypatch):
+    async def scenario(sim):
+        await sim.async_client().put("a", "1")
+
+    monkeypatch.setattr(verdict, "_apply", lambda *_, **__: 1 / 0)
+    assert re.match("FAILED: seed 1 proves too little: .* has crashed", search(scenario, 1))
+
+
+def test_chaos_that_is_never_awaited_is_not_a_test_without_faults():
+    async def scenario(sim):
+        await sim.async_client().put("a", "1")
+        sim.chaos().close()
+
+    assert "none was injected while it ran; await sim.chaos()" in search(scenario, [1])
+
+
+def test_seeds_without_faults_do_not_count_once_another_seed_asks_for_one():
+    runs = itertools.count(1)
+
+    async def scenario(sim):
+        await sim.async_client().put("a", "1")
+        if next(runs) == 2:
+            sim.lose_answer()
+
+    assert search(scenario, 3).startswith("FAILED: no fault touched the program in 10 seeds")
 
 
 def test_the_timeline_shows_early_writes_of_the_keys_that_a_failure_is_about():
