@@ -3,11 +3,9 @@
 import json
 import os
 import shlex
-import tempfile
 from collections import Counter
 from collections.abc import Sequence
 from itertools import zip_longest
-from pathlib import Path
 from typing import Final
 
 from kvstore.api.version import own_version
@@ -20,7 +18,7 @@ from kvstore.testing.recording.run import Line
 from kvstore.testing.report import program
 from kvstore.testing.report.program_log import Log
 from kvstore.testing.report.program_run import ProgramRun
-from kvstore.testing.simulation import evidence, timeline
+from kvstore.testing.simulation import evidence, settings, timeline
 from kvstore.testing.simulation.trial import Outcome
 from kvstore.text.words import count, printable
 
@@ -116,7 +114,7 @@ def _write(
         explain=lambda kind: KINDS[kind].meaning,
     )
     try:
-        path = Path(tempfile.mkdtemp(prefix="simulate-"), "report.html")
+        path = settings.current().new_folder() / "report.html"
         path.write_text(program.render(run), encoding="utf-8")
         file.save(outcome.recording, path.parent)
     except OSError as error:

@@ -98,6 +98,9 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
         progress=partial(_show, config),
         saved=saved if isinstance(saved, dict) else {},
     )
+    # A hook cannot request the fixture tmp_path_factory. `-p no:tmpdir` removes the factory.
+    if (factory := getattr(config, "_tmp_path_factory", None)) is not None:
+        settings.new_folder = partial(factory.mktemp, "simulate-")
     with using(settings):
         outcome = yield
     # Save failures only if the test failed, as it may expect them. An interrupted test keeps its

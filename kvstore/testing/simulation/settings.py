@@ -1,8 +1,14 @@
 """The pytest options for `simulate`. Keep this module small: every pytest run imports it."""
 
 import contextlib
+import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
+from pathlib import Path
+
+
+def _temporary_folder() -> Path:
+    return Path(tempfile.mkdtemp(prefix="simulate-"))
 
 
 @dataclass(slots=True)
@@ -13,6 +19,7 @@ class Settings:
         seeds: the number of seeds that must pass. It overrides the test's own number.
         seconds: the search ends after this real time.
         progress: shows a line on a terminal; "" removes it.
+        new_folder: creates the folder for one report.
         saved: the failures of the last run, by the number of their search within the test.
         failures: the failures of this run, keyed like `saved`.
         summaries: the texts to show if the test passes, since pytest then hides its output.
@@ -23,6 +30,7 @@ class Settings:
     first_seed: int = 1
     processes: int = 1
     progress: Callable[[str], None] = lambda _: None
+    new_folder: Callable[[], Path] = _temporary_folder
     saved: dict[str, str] = field(default_factory=dict)
     failures: dict[str, str] = field(default_factory=dict)
     summaries: list[str] = field(default_factory=list)

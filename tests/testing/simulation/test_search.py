@@ -368,6 +368,14 @@ def test_a_failure_is_saved_and_tried_first_until_it_passes(run_pytest):
 
 
 @pytest.mark.medium
+def test_the_report_goes_into_the_temporary_folder_of_pytest(run_pytest, tmp_path):
+    text = run_pytest(f"--basetemp={tmp_path / 'base'}", TMPDIR=str(tmp_path)).stdout.str()
+    [report] = tmp_path.rglob("report.html")
+    assert report.is_relative_to(tmp_path / "base")
+    assert f"report: {report}" in text
+
+
+@pytest.mark.medium
 def test_a_replay_says_that_it_is_one_and_whether_its_faults_still_hit(run_pytest):
     replay = re.search(r"KVSTORE_REPLAY=(\S+)", run_pytest().stdout.str())[1]
     fixed = run_pytest(EDIT="fixed", KVSTORE_REPLAY=replay).stdout.str()
