@@ -4,8 +4,10 @@ import argparse
 import hashlib
 import os
 import secrets
+import sys
 import textwrap
 from collections.abc import Generator
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import Any, Final
 
@@ -95,7 +97,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
         seconds=config.getoption("simulate_seconds", None),
         first_seed=config.stash[_FIRST_SEED],
         processes=config.getoption("simulate_jobs", 1),
-        progress=partial(_show, config),
+        status=partial(_show, config) if _can_overwrite(config) else None,
+        log=partial(_log, item),
         saved=saved if isinstance(saved, dict) else {},
     )
     # A hook cannot request the fixture tmp_path_factory. `-p no:tmpdir` removes the factory.
@@ -110,17 +113,43 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any]:
         cache.set(key, keep)
 
 
+def _terminal(config: pytest.Config) -> Any:
+    """Return pytest's reporter, or None if the user cannot see its output."""
+    is_xdist_worker = hasattr(config, "workerinput")
+    return None if is_xdist_worker else config.pluginmanager.get_plugin("terminalreporter")
+
+
+def _can_overwrite(config: pytest.Config) -> bool:
+    terminal = _terminal(config)
+    return terminal is not None and bool(terminal.isatty) and os.getenv("TERM") != "dumb"
+
+
+def _uncaptured(config: pytest.Config) -> AbstractContextManager[object]:
+    capture = config.pluginmanager.get_plugin("capturemanager")
+    return nullcontext() if capture is None else capture.global_and_fixture_disabled()
+
+
 def _show(config: pytest.Config, text: str) -> None:
     """Show progress after pytest's own, then move the cursor back so that it gets overwritten."""
-    manager = config.pluginmanager
-    terminal = manager.get_plugin("terminalreporter")
-    capture = manager.get_plugin("capturemanager")
-    if terminal is None or capture is None or not terminal.isatty or os.getenv("TERM") == "dumb":
-        return
     writer = config.get_terminal_writer()
     text = f" {text}"[: max(0, writer.fullwidth - writer.width_of_current_line - 1)].rstrip()
-    with capture.global_and_fixture_disabled():
+    with _uncaptured(config):
         print(f"{text}\x1b[K" + "\b" * len(text), end="", flush=True)
+
+
+def _log(item: pytest.Item, text: str) -> None:
+    """Write a whole line between the lines of pytest."""
+    line = f"{item.nodeid}: {text}"
+    with _uncaptured(item.config):
+        if (terminal := _terminal(item.config)) is None:
+            # An xdist worker shares only stderr with the main process, which may be in mid-line.
+            print(f"\n{line}", file=sys.stderr, flush=True)
+            return
+        terminal.ensure_newline()  # pytest then repeats the name before the test's result
+        if item.config.get_terminal_writer().width_of_current_line:  # the dots of -q
+            terminal.line("")
+        terminal.line(line)
+        terminal.flush()
 
 
 @pytest.hookimpl(hookwrapper=True)

@@ -19,6 +19,7 @@ from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.simulation import explain, failure, settings, workers
 from kvstore.testing.simulation.escapes import refuse_real_times
 from kvstore.testing.simulation.event_loop import SimulationError, current
+from kvstore.testing.simulation.progress import Progress
 from kvstore.testing.simulation.sandbox import Sandbox
 from kvstore.testing.simulation.tally import Result, Tally
 from kvstore.testing.simulation.trial import InDoubt, Outcome, Plan, Test
@@ -29,8 +30,6 @@ __tracebackhide__ = True
 
 MAX_UNTOUCHED: Final = 10
 """The search fails after this many consecutive seeds in which no fault affects the program."""
-PROGRESS_DELAY_S: Final = 2.0
-"""How long a search runs before it starts to show its progress."""
 
 
 def simulate[**P](
@@ -158,24 +157,36 @@ class _Search:
         self._name = name
         self._settings = settings.current()
         self._tally = Tally()
-        self._began = self._shown_at = monotonic()
+        self._began = monotonic()
+        self._progress = Progress(self._settings)
+        self._failed: Result | None = None
 
     def run(self, seeds: int | list[int]) -> None:
         """Replay the failure cached by the last pytest run, if any, and then try the seeds."""
         self._settings.searches += 1
-        try:
+        with self._progress.reporting(self._so_far):
             notes = self._try_saved()
-            if (failed := self._first_failure(seeds)) is not None:
-                self._fail(failed)
-        finally:
-            if self._shown_at > self._began:
-                self._settings.progress("")
+            self._failed = self._first_failure(seeds)
+            if self._failed is not None:
+                self._fail(self._failed)
         # Only now, because a seed that fails tells more than one that proves too little.
         if unproven := self._tally.unproven:
             raise SimulationError(unproven)
         self._require_proof()
         self._require_no_doubt()
         self._print_summary([*notes, self._tally.heading()])
+
+    def _so_far(self) -> str:
+        tally = self._tally
+        text = tally.heading() if tally.seeds else "0 seeds passed."
+        if tally.unproven:
+            text += f" But {tally.unproven}."
+        if tally.in_doubt:
+            text += f" The checks cannot judge a loss in {count(len(tally.in_doubt), 'seed')}."
+        if failed := self._failed:
+            text += f" Seed {failed.seed} failed with {printable(failed.error, 200)}."
+            text += f" To replay it, set {explain.REPLAY}={failed.seed}."
+        return text
 
     def _try_saved(self) -> list[str]:
         try:
@@ -216,21 +227,14 @@ class _Search:
                 if tally.passed == target or (tally.passed and monotonic() >= end):
                     break
                 of_target = f"/{target:,}" if target < math.inf else ""
-                self._show_progress(f"{tally.passed:,}{of_target} seeds")
+                self._progress.show(f"{tally.passed:,}{of_target} seeds passed")
         return None
-
-    def _show_progress(self, text: str) -> None:
-        if (now := monotonic()) > max(
-            self._began + PROGRESS_DELAY_S, self._shown_at + PROGRESS_DELAY_S / 10
-        ):
-            self._shown_at = now
-            self._settings.progress(f"{text}, {now - self._began:.0f} s")
 
     def _outcome(self, result: Result) -> Outcome:
         return result.outcome or self._test.run(Plan(result.seed))
 
     def _fail(self, result: Result) -> NoReturn:
-        self._show_progress(f"shrinking seed {result.seed}")
+        self._progress.show(f"shrinking seed {result.seed}")
         if (found := self._outcome(result)).error is None:
             raise SimulationError(
                 f"seed {result.seed} failed with {printable(result.error, 500)} in another process,"

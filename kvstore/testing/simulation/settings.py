@@ -1,10 +1,15 @@
 """The pytest options for `simulate`. Keep this module small: every pytest run imports it."""
 
 import contextlib
+import sys
 import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
+
+
+def _to_stderr(text: str) -> None:
+    print(f"simulate: {text}", file=sys.stderr, flush=True)
 
 
 def _temporary_folder() -> Path:
@@ -18,7 +23,8 @@ class Settings:
     Attributes:
         seeds: the number of seeds that must pass. It overrides the test's own number.
         seconds: the search ends after this real time.
-        progress: shows a line on a terminal; "" removes it.
+        status: replaces the last status on a terminal; "" removes it. None without a terminal.
+        log: shows a line at once, even if the test's output is captured.
         new_folder: creates the folder for one report.
         saved: the failures of the last run, by the number of their search within the test.
         failures: the failures of this run, keyed like `saved`.
@@ -29,7 +35,8 @@ class Settings:
     seconds: float | None = None
     first_seed: int = 1
     processes: int = 1
-    progress: Callable[[str], None] = lambda _: None
+    status: Callable[[str], None] | None = None
+    log: Callable[[str], None] = _to_stderr
     new_folder: Callable[[], Path] = _temporary_folder
     saved: dict[str, str] = field(default_factory=dict)
     failures: dict[str, str] = field(default_factory=dict)

@@ -425,7 +425,7 @@ def test_a_long_search_shows_its_progress_on_a_terminal(pytester):
         os.close(theirs)
         try:
             shown = b""
-            while not re.search(rb" \d+ seeds, \d+ s\x1b\[K\x08", shown):
+            while not re.search(rb" \d+ seeds passed, \d+ s\x1b\[K\x08", shown):
                 shown += os.read(ours, 4096)
         finally:
             process.kill()
