@@ -74,7 +74,7 @@ def test_a_seed_fails_at_the_first_revision_that_breaks_a_check(how):
 
     _, text = failure(body)
     assert "At revision 33, balanced does not hold." in text
-    assert re.search(r'bank +writes "b" = "50" at revision 2\n', text)
+    assert re.search(r'bank +writes "a" = "50", writes "b" = "50" at revision 2\n', text)
     assert re.search(r'bank +writes "a" = "40" at revision 33\n.*failed with', text)
     assert '"60"' not in text
 
