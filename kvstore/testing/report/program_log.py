@@ -4,7 +4,6 @@ The log has a bounded number of rows however long the run was. Between two start
 it shows the first and last entries of each kind, and folds the others.
 """
 
-import math
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
@@ -190,23 +189,6 @@ class Log:
             gaps = '<p class="dim">Dotted lines stand for entries left out.</p>'
         return excerpt and f'<div class="log">{excerpt}</div>{gaps}'
 
-    def outline(self, most: int) -> set[int]:
-        """Return the indexes of the entries for a short summary in the terminal.
-
-        They are the faults, what they hit, the last steps, and all findings and cited calls.
-        """
-        kinds = {Kind.PHASE: most // 4, Kind.HIT: 3, Kind.LEASE: 2}
-        steps = [n for n in sorted(self._lead_up) if not _is_routine(self.entries[n])]
-        findings = [n for n, e in enumerate(self.entries) if e.kind is Kind.FINDING]
-        shown = {*steps[-most // 3 :], *self._cited, *findings}
-        found = min(findings, default=math.inf)
-        for kind, limit in kinds.items():
-            numbers = [
-                n for n, e in enumerate(self.entries) if e.kind is kind and e.style != "missed"
-            ]
-            shown.update([n for n in numbers if kind is not Kind.LEASE or n < found][-limit:])
-        return shown
-
     def _leading_to(self, failure: int) -> set[int]:
         """Return the indexes of the failure and of the entries that may explain it."""
         who = self.entries[failure].who
@@ -225,13 +207,6 @@ class Log:
                 shown.add(number)
                 quota[entry.kind] -= 1
         return shown
-
-
-def _is_routine(entry: Entry) -> bool:
-    """Return whether an entry is a health check, or the ordinary end of a stream."""
-    call = entry.what
-    routine = isinstance(call, Call) and (call.method in STREAMS or call.method == "Check")
-    return routine and entry.kind is Kind.CALL
 
 
 def _of_cluster(run: Recording) -> Iterator[Entry]:
