@@ -41,7 +41,7 @@ _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
     (client.Unavailable, 503, "The cluster did not answer"),
     (client.PermissionDenied, 403, "This user may not do that; for keys, try a narrower prefix"),
     (client.AuthenticationFailed, 403, "The login failed. Start kvstore ui with a valid --user"),
-    (client.Compacted, 410, "That part of the history has just been compacted"),
+    (client.Compacted, 410, "That part of the history has been compacted"),
     (client.NoSpace, 507, "The store is full. The cluster page shows what helps"),
     (client.ClientError, 400, "The cluster refused the request"),
 )
@@ -68,6 +68,7 @@ class Dashboard:
             "key": partial(keys.read, store),
             "versions": partial(history.versions, store),
             "deleted": partial(history.deleted_keys, store),
+            "skipped": partial(events.skipped, store),
             "diff": diff,
             "changes": objects.changes,
             "count": partial(edits.count, store),
@@ -167,7 +168,9 @@ class Dashboard:
                     async for batch in batches:
                         await response.write(json.dumps(batch).encode() + b"\n")
             except client.ClientError as error:
-                await response.write(json.dumps({"error": str(_refusal(error))}).encode() + b"\n")
+                rolled_back = isinstance(error, client.RolledBack)
+                last = {"error": str(_refusal(error)), "rolled_back": rolled_back}
+                await response.write(json.dumps(last).encode() + b"\n")
         return response
 
 

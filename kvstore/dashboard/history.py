@@ -73,7 +73,7 @@ def _add_previews(key: bytes, rows: list[Json], values: list[bytes]) -> None:
 async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deque[int]:
     revisions: deque[int] = deque(maxlen=VERSIONS)
     replay = store.deletions(key, after, until, prefix=False)
-    async with _replay_timeout(), contextlib.aclosing(replay):
+    async with replay_timeout(), contextlib.aclosing(replay):
         async for kv in replay:
             revisions.append(kv.mod_revision)
     return revisions
@@ -87,7 +87,7 @@ async def deleted_keys(store: Store, arguments: Arguments) -> Json:
     deleted_at: OrderedDict[bytes, int] = OrderedDict()
     complete = True
     replay = store.deletions(prefix, view.oldest, view.revision, prefix=True)
-    async with _replay_timeout(), contextlib.aclosing(replay):
+    async with replay_timeout(), contextlib.aclosing(replay):
         async for kv in replay:
             if query in text(kv.key).casefold():
                 deleted_at[kv.key] = kv.mod_revision
@@ -116,7 +116,8 @@ async def _missing(view: View, keys: list[bytes]) -> list[bytes]:
 
 
 @contextlib.asynccontextmanager
-async def _replay_timeout() -> AsyncIterator[None]:
+async def replay_timeout() -> AsyncIterator[None]:
+    """Refuse the request if the block takes longer than `REPLAY_S`."""
     try:
         async with asyncio.timeout(REPLAY_S):
             yield

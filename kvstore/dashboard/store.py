@@ -100,11 +100,17 @@ class Store(AsyncClient):
         """
         return Watch(self._connection, idle_s, **fields)
 
+    def events(
+        self, key: bytes, after: int, until: int, *, prefix: bool, **fields: Any
+    ) -> AsyncGenerator[kv_pb2.Event]:
+        """Yield the events of a key or prefix between two revisions, oldest first."""
+        return replay(self._connection, key, after, until, prefix=prefix, **fields)
+
     async def deletions(
         self, key: bytes, after: int, until: int, *, prefix: bool
     ) -> AsyncGenerator[kv_pb2.KeyValue]:
-        """Yield the deletions of a key or prefix between two revisions, oldest first."""
-        events = replay(self._connection, key, after, until, prefix=prefix, filters=["NOPUT"])
+        """Yield the deletions among `events`."""
+        events = self.events(key, after, until, prefix=prefix, filters=["NOPUT"])
         async with contextlib.aclosing(events):
             async for event in events:
                 if event.type:

@@ -62,6 +62,10 @@ def started(directory, *words):
     assert "Traceback" not in log.read_text(), log.read_text()
 
 
+def button(scope, name):
+    return scope.get_by_role("button", name=name, exact=True)
+
+
 def dashboard_of(cluster, directory, *flags):
     return started(directory, "ui", f"--endpoints={','.join(cluster.client_urls)}", *flags)
 

@@ -6,11 +6,7 @@ from playwright.sync_api import expect
 
 from kvstore.client import Put
 from tests.dashboard.monitor.shell import HOSTILE, paste
-from tests.dashboard.web.dashboards import ON_ONE_SERVER
-
-
-def button(scope, name):
-    return scope.get_by_role("button", name=name, exact=True)
+from tests.dashboard.web.dashboards import ON_ONE_SERVER, button
 
 
 def item(page, name):

@@ -2,14 +2,10 @@
 
 from playwright.sync_api import expect
 
-from tests.dashboard.web.dashboards import ON_ONE_SERVER
+from tests.dashboard.web.dashboards import ON_ONE_SERVER, button
 from tests.text.kube.values import DB, WEB, deployment, secret
 
 ENCODED = "aHVudGVyMg=="
-
-
-def button(page, name):
-    return page.get_by_role("button", name=name, exact=True)
 
 
 def test_an_object_is_read_only_yaml_and_its_history_names_fields(ui, client, visit):

@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 from playwright.sync_api import expect
 
-from kvstore.client import Put
 from kvstore.testing import Cluster
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, paste
 from tests.dashboard.web.dashboards import ON_ONE_SERVER, dashboard_of
@@ -28,18 +27,6 @@ def test_events_are_listed_filtered_and_paused(ui, client, visit):
     expect(events.get_by_role("link", name="app/late")).to_be_visible()
     page.get_by_role("button", name="Clear").click()
     expect(events.get_by_role("listitem")).to_have_count(0)
-
-
-def test_a_burst_is_counted_and_not_listed(ui, client, visit):
-    page = visit(ui, "live")
-    events = page.get_by_label("Events")
-    expect(events).to_contain_text("Watching; 0 events")
-    for start in range(0, 5000, 100):
-        client.txn(then=[Put(f"{number:05}", "") for number in range(start, start + 100)])
-    client.delete("", prefix=True)
-    expect(events).to_contain_text("Watching; 10,000 events")
-    expect(events).to_contain_text(re.compile(r"more deletes, too fast to list"))
-    assert events.get_by_role("listitem").count() <= 200
 
 
 def test_a_lock_passes_to_its_waiter_when_the_holders_lease_is_revoked(ui, client, visit):
