@@ -67,6 +67,7 @@ class Dashboard:
             "search": partial(keys.search, store),
             "key": partial(keys.read, store),
             "versions": partial(history.versions, store),
+            "was-deleted": partial(history.was_deleted, store),
             "deleted": partial(history.deleted_keys, store),
             "skipped": partial(events.skipped, store),
             "diff": diff,

@@ -79,6 +79,14 @@ async def _deletions_of(store: Store, key: bytes, after: int, until: int) -> deq
     return revisions
 
 
+async def was_deleted(store: Store, arguments: Arguments) -> Json:
+    """Say whether a key may have been deleted between the revisions `after` and `until`."""
+    after = arguments.number("after", required=True)
+    until = arguments.number("until", required=True)
+    maybe = until - after > CHEAP_REVISIONS
+    return {"maybe": maybe or bool(await _deletions_of(store, arguments.key(), after, until))}
+
+
 async def deleted_keys(store: Store, arguments: Arguments) -> Json:
     """List the most recently deleted keys under a prefix that contain a text and are still gone."""
     prefix = arguments.data("prefix")

@@ -5,7 +5,7 @@ import {catalogueView} from "./catalogue.js";
 import {draw, h} from "./dom.js";
 import {picture, roleOf, toneOf} from "./picture.js";
 import {clock, name, number, visible} from "./text.js";
-import {alert, button, tile} from "./widgets.js";
+import {alert, button, failure, tile} from "./widgets.js";
 
 export const title = "Break it";
 export const pollMs = 350;
@@ -139,7 +139,7 @@ export function view() {
   const broken = faults.size > 0 || state.faults.length > 0;
   return [
     h("h1.unseen", title),
-    alert(loading.error),
+    failure(loading.error, true),
     h("div.overview.compact",
       h("div.card.centred", picture(app.cluster, state.cuts)),
       h("section.card.stack", {id: "faults", tabindex: -1, "aria-label": "Faults", "aria-busy": String(acting)},

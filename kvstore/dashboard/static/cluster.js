@@ -78,7 +78,7 @@ export function view() {
         quota(cluster),
         tile("Revision", number(cluster.revision || null), cluster.term > 0 && h("span.dim", cluster.quorum ? `term ${number(cluster.term)}` : "may be stale")),
         tile("Watchers", number(sum(cluster, "watchers"))),
-        tile("Alarms", alarms.length ? h("span.bad.coloured", alarms.join(", ")) : known ? "none" : "–"))),
+        tile("Alarms", alarms.length ? h("span.bad.coloured", alarms.join(", ")) : current.some((member) => member.alarms_known) ? "none" : "–"))),
     memberTable(cluster),
     known && h("p.dim", visible(cluster.comparison.text)),
   ];

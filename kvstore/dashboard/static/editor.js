@@ -26,8 +26,10 @@ function valueOf({format, text, crlf}) {
   return format === "Hex" ? fromHex(text) : crlf ? text.replaceAll("\n", "\r\n") : text;
 }
 
+export const hasDraft = (key) => drafts.has(key);
+
 export function begin(entry, format) {
-  drafts.set(entry.key, {...content(entry.value, format), base: entry.value, expected: entry.mod_revision, wasJson: isJson(entry.value)});
+  if (!drafts.has(entry.key)) drafts.set(entry.key, {...content(entry.value, format), base: entry.value, expected: entry.mod_revision, wasJson: isJson(entry.value)});
   showSave(entry.key);
   draw();
 }

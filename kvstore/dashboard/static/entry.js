@@ -3,15 +3,15 @@
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
 import * as editor from "./editor.js";
-import {changed, go, moment, selection, read} from "./selection.js";
+import {changed, go, isBlind, moment, selection, read} from "./selection.js";
 import {address} from "./route.js";
 import {bestFormat, formatted, isJson, name, number, size, visible} from "./text.js";
 import * as versions from "./versions.js";
-import {alert, button, choice, command, dialog} from "./widgets.js";
+import {button, choice, command, dialog, failure} from "./widgets.js";
 
 const SHOWN = 20000; // characters of a value, until the user asks for all
 const loading = new Latest();
-let shown = null; // {key, entry, current_revision, view}
+let shown = null; // {key, rev, entry, current_revision, view}
 let display = null; // {format, all, nodes}: formatting a large value is too slow for every draw
 let seen = "";
 
@@ -24,20 +24,21 @@ export function load({quiet = false, replay = false} = {}) {
     const before = shown;
     const response = await read("key", {key, revision: rev, secrets: selection.secrets}, {quiet, signal}).catch((error) => {
       if (!quiet && !signal.aborted) app.command = "";
-      if (error.body?.view) shown = null; // the old value is not the one at this revision
+      if (!signal.aborted && (error.body?.view || shown?.rev !== rev)) shown = null; // the old value is not the one at this revision
       throw error;
     });
-    shown = {key, ...response};
+    shown = {key, rev, ...response};
     if (!before || before.entry?.mod_revision !== shown.entry?.mod_revision || before.entry?.object?.yaml !== shown.entry?.object?.yaml) format(display?.format);
-    if (!before || replay || before.current_revision !== shown.current_revision || before.view.oldest !== shown.view.oldest) {
-      versions.load(key, {replay, fresh: !before || replay});
-    }
-    if (!rev) editor.noticeChange(key, shown.entry);
+    if (!before || replay) versions.load(key, {replay});
+    else versions.follow(shown);
+    if (!rev && !shown.view.stale) editor.noticeChange(key, shown.entry);
   });
 }
 
+export const isReadable = () => Boolean(selection.key) && !isBlind(loading);
+
 export function tick() {
-  if (selection.key && !loading.busy && (seen !== moment() || loading.error)) load({quiet: true});
+  if (selection.key && !loading.busy && (seen !== moment() || loading.error || versions.isBehind())) load({quiet: true});
 }
 
 function format(wanted, all = false) {
@@ -85,8 +86,12 @@ function showSecrets(secrets) {
 function valueView(entry) {
   const decoded = display.format === "YAML";
   const old = entry.mod_revision !== shown.current_revision;
+  const edit = () => {
+    editor.begin(entry, display.format);
+    if (selection.rev) go({rev: 0});
+  };
   const actions = old ? button("Restore this version", () => versions.askToRestore(entry.key, shown.view.revision))
-    : [button("Edit", () => editor.begin(entry, display.format), decoded ? {disabled: true, title: "YAML is read-only. Choose a raw format to edit."} : {}), button("Delete", () => askToDelete(entry), {class: "danger"})];
+    : [button("Edit", edit, decoded ? {disabled: true, title: "YAML is read-only. Choose a raw format to edit."} : {}), button("Delete", () => askToDelete(entry), {class: "danger"})];
   return h("div.stack",
     h("div.row.spread",
       choice("Format", [...(entry.object ? ["YAML"] : []), "Text", "JSON", "Hex"], display.format, format, display.json ? [] : ["JSON"]),
@@ -99,18 +104,19 @@ function valueView(entry) {
 
 export function view() {
   if (!selection.key) return h("section.card.entry.centred", h("p.dim", "Choose a key to see its value and history."));
-  const {entry, view: at} = shown ?? {};
-  const missing = selection.rev ? `This key did not exist at revision ${number(at?.revision)}.` : "This key does not exist now.";
+  const {entry, rev, view: at} = shown ?? {};
+  const missing = rev ? `This key did not exist at revision ${number(at?.revision)}.` : "This key does not exist now.";
   const created = (element) => innerWidth < 800 && element.scrollIntoView({block: "nearest"});
   return h("section.card.entry", {key: selection.key, "aria-label": "Key"},
     h("div.row.spread", {created},
       h("h2", name(selection.key, 4000)),
       h("div.row",
         at?.stale && h("span.badge.warn", "may be stale"),
-        selection.rev > 0 && h("span.badge.lead", `at revision ${number(selection.rev)}`),
+        rev > 0 && h("span.badge.lead", `at revision ${number(rev)}`),
         button("×", () => go({key: ""}), {class: "round", "aria-label": "Close the key"}))),
-    alert(loading.error),
+    failure(loading.error, shown),
     entry && facts(entry),
-    shown && (editor.view(selection.key) ?? (entry ? valueView(entry) : h("p.note", missing))),
+    rev > 0 && editor.hasDraft(selection.key) && h("p.note.row.spread", "You have an unsaved edit of this key.", button("Return to it", () => go({rev: 0}), {class: "small"})),
+    shown && ((!rev && editor.view(selection.key)) || (entry ? valueView(entry) : h("p.note", missing))),
     shown && versions.view(() => showSecrets(true)));
 }

@@ -50,27 +50,35 @@ function type(name, value) {
   draw();
 }
 
-function slider() {
-  const {oldest = 1, stale = false} = selection.view ?? {};
-  const newest = Math.max(selection.view?.newest ?? 1, oldest);
+function trackView({oldest, newest, stale}) {
   const oninput = ({target}) => type("rev", target.valueAsNumber >= newest ? 0 : target.valueAsNumber);
+  return h("div.track",
+    h("input", {type: "range", min: oldest, max: newest, value: typed.rev || newest, oninput, "aria-label": "Move through revisions"}),
+    h("div.row.spread.dim",
+      h("span", oldest > 1 ? `${number(oldest)}: compacted before this` : "1: nothing is compacted"),
+      stale ? h("span.badge.warn", "may be stale") : h("span", number(newest))));
+}
+
+function slider() {
+  const known = (tree.isReadable() || entry.isReadable()) && selection.view;
   const digits = (text) => type("rev", Number(text.replace(/\D/g, "").slice(0, 15)));
   return h("div.card.slider", {class: selection.rev > 0 && "past"},
-    field("Revision", typed.rev || "", digits, {inputmode: "numeric", placeholder: `now: ${number(newest)}`}),
-    h("div.track",
-      h("input", {type: "range", min: oldest, max: newest, value: typed.rev || newest, oninput, "aria-label": "Move through revisions"}),
-      h("div.row.spread.dim",
-        h("span", oldest > 1 ? `${number(oldest)}: compacted before this` : "1: nothing is compacted"),
-        stale ? h("span.badge.warn", "may be stale") : h("span", number(newest)))),
+    field("Revision", typed.rev || "", digits, {inputmode: "numeric", placeholder: known ? `now: ${number(known.newest)}` : "now"}),
+    known ? trackView(known) : h("p.track.dim", "The revisions appear once keys can be read."),
     button("Now", () => go({rev: 0}), {disabled: !selection.rev}));
 }
 
 export function view() {
-  const toTree = (event) => event.key === "ArrowDown" && (event.preventDefault(), tree.focus());
+  const onkeydown = (event) => {
+    if (event.key === "Enter") tree.load({keep: true});
+    else if (event.key === "ArrowDown") tree.focus();
+    else return;
+    event.preventDefault();
+  };
   return [
     h("h1.unseen", title),
     h("div.row.controls",
-      field("Search", typed.search, (text) => type("search", text), {type: "search", placeholder: "part of a key", onkeydown: toTree}),
+      field("Search", typed.search, (text) => type("search", text), {type: "search", placeholder: "part of a key", onkeydown}),
       field("Under prefix", typed.prefix, (text) => type("prefix", text), {placeholder: "all keys"}),
       app.session.write && button("New key", () => askForNewKey(selection.prefix), {class: "solid"})),
     slider(),

@@ -3,7 +3,7 @@
 import {call, Latest, showCommand} from "./api.js";
 import {draw, h} from "./dom.js";
 import {address} from "./route.js";
-import {counted, name, number, size} from "./text.js";
+import {clock, counted, name, number, size} from "./text.js";
 import {alert, button, command, field, keyLink, tile} from "./widgets.js";
 
 export const title = "Space";
@@ -13,7 +13,8 @@ let prefix = "";
 
 function measure(under = prefix) {
   prefix = under;
-  loading.run(async (signal) => (usage = await call("usage", {prefix}, {signal})));
+  usage = null;
+  loading.run(async (signal) => (usage = {...(await call("usage", {prefix}, {signal})), at: new Date()}));
 }
 
 export const enter = () => showCommand(usage?.command ?? "kvstore du");
@@ -49,13 +50,14 @@ function prefixLink(under) {
 function result() {
   const {total, free_bytes: free} = usage;
   return [
-    h("div.tiles",
+    h("p.dim", total.name ? ["The keys under ", name(total.name)] : "All keys", `, as measured at ${clock(usage.at)}, at revision ${number(usage.revision)}.`),
+    h("div.tiles.four",
       tile("Live", size(total.live_bytes), h("span.dim", counted(total.keys, "key"))),
       tile("History", size(total.history_bytes), h("span.dim", `since revision ${number(usage.oldest_revision)}`)),
       tile("Defragmenting frees", size(free), free !== null && h("span.dim", `of ${size(usage.db_bytes)}`)),
       tile("After a compaction", size(free === null ? null : free + usage.compactable_bytes), h("span.dim", "which discards all history"))),
     table("Largest prefixes", "Prefix", usage.prefixes, prefixLink),
-    table("Largest keys", "Key", usage.keys, keyLink),
+    table("Largest keys", "Key", usage.keys, (key) => keyLink(key, {prefix: total.name})),
     h("h2", "To discard the history and shrink the files"),
     command(usage.free_command),
   ];

@@ -2,17 +2,19 @@
 
 import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
-import {changed, go, moment, selection, read} from "./selection.js";
+import {changed, go, isBlind, moment, selection, read} from "./selection.js";
 import {counted, name, number} from "./text.js";
-import {alert, button, command, dialog} from "./widgets.js";
+import {button, command, dialog, failure} from "./widgets.js";
 
 const ROWS = 100;
 const REST = 20; // after a refresh, wait this many times as long as it took
+const MAX_REST_MS = 30000;
 const opened = new Set();
 const closed = new Set();
-let lists = new Map(); // by folder: {rows, wanted, cursor, left, revision}
+let lists = new Map(); // by folder: {rows, wanted, cursor, left, revision, done}
+let listedRev = 0; // the selected revision to which `lists` belongs
 let shown = {moment: "", quorum: true, refreshAt: 0};
-let deleted = null;
+let deleted = null; // {rows, complete, view}
 let focused = null;
 let asked = null; // the folder that the user has just opened, whose command is shown
 const loading = new Latest();
@@ -22,6 +24,7 @@ const replay = new Latest();
 async function fill(prefix, list, options) {
   const search = prefix === selection.prefix && selection.search;
   let revision = list.revision ?? selection.rev;
+  list.done = false;
   do {
     const body = {prefix, text: selection.search, cursor: list.cursor ?? "", revision};
     const response = await read(search ? "search" : "children", body, options);
@@ -30,6 +33,7 @@ async function fill(prefix, list, options) {
     options = {...options, quiet: true};
     draw();
   } while (list.cursor && list.rows.length < list.wanted);
+  list.done = true;
 }
 
 async function fillTree(into, prefix, options) {
@@ -49,26 +53,32 @@ export function load({quiet = false, keep = false, withDeleted = !keep} = {}) {
     const began = performance.now();
     const fresh = new Map();
     shown = {moment: moment(), quorum: app.cluster?.quorum, refreshAt: Infinity};
-    if (!keep) lists = fresh;
+    const {rev, search} = selection;
+    if (!keep) [lists, listedRev] = [fresh, rev];
+    let mostRestMs = MAX_REST_MS;
     try {
       await fillTree(fresh, selection.prefix, {quiet, signal});
-      lists = fresh;
+      [lists, listedRev] = [fresh, rev];
+      if (search) mostRestMs = Infinity; // a search reads every key
     } catch (error) {
-      if (error.body?.view) lists = new Map(); // the old rows belong to another revision
+      if (!signal.aborted && (error.body?.view || listedRev !== rev)) lists = new Map(); // the old rows belong to another revision
       throw error;
     } finally {
-      if (!signal.aborted) shown.refreshAt = performance.now() + Math.min(REST * (performance.now() - began), 30000);
+      if (!signal.aborted) shown.refreshAt = performance.now() + Math.min(REST * (performance.now() - began), mostRestMs);
     }
   });
-  if (deleted && withDeleted) findDeleted(true);
+  if (deleted && withDeleted) findDeleted(true, {keep});
 }
+
+export const isReadable = () => !isBlind(loading);
 
 export function tick() {
   const {revision, quorum} = app.cluster;
   if (selection.view && quorum) selection.view.newest = Math.max(selection.view.newest, revision);
-  const outdated = !selection.search && moment() !== shown.moment;
   const due = !loading.busy && (quorum !== shown.quorum || performance.now() > shown.refreshAt);
-  if (due && (outdated || quorum !== shown.quorum || loading.error)) load({quiet: true, keep: true});
+  if (due && (moment() !== shown.moment || loading.error)) load({quiet: true, keep: true});
+  // A replay is too costly to repeat after each write, but a compaction makes its rows useless.
+  if (deleted?.view?.oldest < selection.view?.oldest && !replay.busy) findDeleted(true, {keep: false});
 }
 
 export function leave() {
@@ -105,7 +115,10 @@ function toggle(folder) {
 function more(prefix) {
   const list = lists.get(prefix);
   list.wanted = list.rows.length + ROWS;
-  extend((signal) => fill(prefix, list, {quiet: true, signal}));
+  extend((signal) => fill(prefix, list, {quiet: true, signal}).catch((error) => {
+    if (error.status !== 410 || selection.rev) throw error;
+    load({quiet: true, keep: true}); // the revision of the first rows was compacted
+  }));
 }
 
 async function askToDelete(prefix) {
@@ -184,27 +197,31 @@ function itemView(item, items, tabStop) {
   item.count && h("span.count", number(item.count)));
 }
 
-function findDeleted(quiet) {
-  deleted ??= {rows: [], complete: true};
+function findDeleted(quiet, {keep}) {
+  if (!deleted || !keep || deleted.rev !== selection.rev) deleted = {rows: [], complete: true};
   replay.run(async (signal) => {
-    deleted = await read("deleted", {prefix: selection.prefix, text: selection.search, revision: selection.rev}, {quiet, signal});
+    const {prefix, search, rev} = selection;
+    deleted = {rev, ...(await read("deleted", {prefix, text: search, revision: rev}, {quiet, signal}))};
   });
 }
+
+const asOf = (revision) => h("p.label", `As of revision ${number(revision)}`);
 
 function deletedView() {
   const row = ({key, revision}) => h("li",
     button(name(key), () => go({key, deleted: "yes"}), {class: "plain"}), h("span.count", `at ${number(revision)}`));
   const status = replay.busy ? "Replaying the history…" : !deleted?.complete ? "These are the latest; search to find others."
-    : !deleted.rows.length && !replay.error && "There are none since the last compaction.";
+    : !deleted.rows.length && !replay.error && "None is in the history.";
   return h("section.deleted", {"aria-label": "Deleted keys"},
-    button(deleted ? "Refresh deleted keys" : "Show deleted keys", () => findDeleted(false), {class: "small"}),
-    deleted && [alert(replay.error), h("ul", deleted.rows.map(row)), status && h("p.dim", status)]);
+    button(deleted ? "Refresh deleted keys" : "Show deleted keys", () => findDeleted(false, {keep: true}), {class: "small"}),
+    deleted && [failure(replay.error, deleted.view), h("ul", deleted.rows.map(row)), status && h("p.dim", status),
+      deleted.view && asOf(deleted.view.revision)]);
 }
 
 function status(items) {
   const root = lists.get(selection.prefix);
   if (loading.error) return null;
-  if (selection.search && loading.busy) return root?.left ? `Searching; ${counted(root.left, "key")} to go…` : "Searching…";
+  if (selection.search && loading.busy && !root?.done) return root?.left ? `Searching; ${counted(root.left, "key")} to go…` : "Searching…";
   if (items.length) return null;
   if (!root?.revision) return "Loading…";
   return selection.search ? "No key contains that." : selection.prefix || selection.rev ? "There are no keys here." : "There are no keys yet.";
@@ -213,9 +230,11 @@ function status(items) {
 export function view() {
   const items = itemsOf(selection.prefix, 1);
   const tabStop = items.some((item) => item.id === focused) ? focused : items[0]?.id;
+  const {revision} = lists.get(selection.prefix) ?? {};
   return h("section.card.tree", {"aria-label": "Tree"},
-    alert(loading.error),
+    failure(loading.error, items.length),
     h("ul", {role: "tree", "aria-label": "Keys"}, items.map((item) => itemView(item, items, tabStop))),
     status(items) && h("p.dim", status(items)),
+    revision && h("div.row.spread", asOf(revision), button("Refresh", () => load({keep: true}), {class: "small"})),
     deletedView());
 }

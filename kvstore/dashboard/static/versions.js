@@ -4,7 +4,7 @@ import {app, call, Latest, notify} from "./api.js";
 import {draw, h} from "./dom.js";
 import {changed, selection, read} from "./selection.js";
 import {name, number, visible} from "./text.js";
-import {alert, button, command, compare, dialog, diffView} from "./widgets.js";
+import {alert, button, command, compare, dialog, diffView, failure} from "./widgets.js";
 
 const loading = new Latest();
 const comparing = new Latest();
@@ -14,20 +14,50 @@ let chosen = null; // {revision, diff}
 // A key that changes all the time must not pull the rows away from someone who is reading them.
 const reading = () => chosen || past.paged;
 
-export function load(key, {replay, fresh}) {
-  if (fresh) [past, chosen] = [{key, rows: []}, null];
-  else if (reading() || loading.busy) return void (past.outdated = true);
+export function load(key, {replay}) {
+  [past, chosen] = [{key, rows: []}, null];
   fetchRows(0, replay, true);
 }
 
-async function fetchRows(cursor, replay, quiet) {
+// Bring the rows up to date with a new reading of the key. While they are being read, do nothing:
+// `isBehind` then asks for another reading.
+export function follow({current_revision: current, view}) {
+  past.behind = loading.busy;
+  if (past.behind) return;
+  if (mayRetry()) return fetchRows(0, false, true);
+  const rewritten = view.oldest !== past.view?.oldest || (view.newest < past.checked && !view.stale); // compacted or restored
+  if (rewritten) return fetchRows(0, false, true);
+  const listed = past.rows[0]?.version ? past.rows[0].revision : 0;
+  if (current !== listed || past.outdated) return renew();
+  // A key that is still missing may have been put and deleted.
+  if (current || view.stale || view.newest === past.checked) return;
   const mine = past;
-  if (!cursor) mine.outdated = false;
-  await loading.run(async (signal) => {
-    const response = await read("versions", {key: mine.key, cursor, replay}, {quiet, signal});
-    Object.assign(mine, response, {rows: [...(cursor ? mine.rows : []), ...response.rows], paged: cursor > 0});
+  loading.run(async (signal) => {
+    const {maybe} = await call("was-deleted", {key: mine.key, after: mine.checked, until: view.newest}, {signal});
+    Object.assign(mine, {checked: view.newest, outdated: maybe});
+    if (maybe) renew();
   });
-  if (mine === past && mine.outdated && !reading() && !loading.busy) fetchRows(0, replay, true);
+}
+
+// A replay that has timed out would probably do so again, so only the user repeats it.
+const mayRetry = () => Boolean(loading.error) && loading.error.status !== 504;
+export const isBehind = () => past.behind || mayRetry();
+
+function renew() {
+  past.outdated = true;
+  if (!reading()) fetchRows(0, false, true);
+}
+
+// `checked` is the revision up to which the rows are known to be complete.
+function fetchRows(cursor, replay, quiet) {
+  const mine = past;
+  loading.run(async (signal) => {
+    const response = await read("versions", {key: mine.key, cursor, replay}, {quiet, signal});
+    if (cursor && response.view.oldest !== mine.view.oldest) return fetchRows(0, false, true);
+    if (!cursor) Object.assign(mine, {rows: [], checked: response.view.newest, outdated: false});
+    Object.assign(mine, response, {rows: [...mine.rows, ...response.rows], paged: cursor > 0});
+    if (!mine.rows.some(({revision}) => revision === chosen?.revision)) chosen = null;
+  });
 }
 
 const entryAt = async (key, revision, options) => (await call("key", {key, revision}, options)).entry;
@@ -103,6 +133,7 @@ function end() {
     return button(loading.busy ? "Loading…" : label, () => fetchRows(past.cursor, past.needs_replay, false), {class: "small"});
   }
   const {oldest} = past.view;
+  if (loading.error) return null;
   return h("p.dim", oldest > 1 ? `History before revision ${number(oldest)} was compacted.` : "That is all: nothing is compacted.");
 }
 
@@ -110,5 +141,5 @@ export function view(showSecrets) {
   if (past.key !== selection.key) return null;
   return h("section.history", {"aria-label": "History"},
     h("div.row.spread", h("h3", "History"), past.outdated && reading() && button("Show newer versions", () => fetchRows(0, false, false), {class: "small"})),
-    h("ol", past.rows.map((row, index) => rowView(row, index, showSecrets))), alert(loading.error), end());
+    h("ol", past.rows.map((row, index) => rowView(row, index, showSecrets))), failure(loading.error, past.view), end());
 }

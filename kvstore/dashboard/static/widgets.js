@@ -11,6 +11,8 @@ const COMMAND_SHOWN = 2000;
 export const button = (label, onclick, {disabled = false, ...props} = {}) =>
   h("button", {type: "button", onclick: disabled ? null : onclick, "aria-disabled": disabled && "true", ...props}, label);
 export const alert = (error) => error && h("p.note.bad", {role: "alert"}, visible(error.message ?? error));
+// The error of a refresh. It must say so if what was read earlier stays on the screen.
+export const failure = (error, showsOld) => alert(error && showsOld ? `${error.message} What is shown here was read earlier, and may be outdated.` : error);
 export const keyLink = (key, parameters = {}) => h("a", {href: address("keys", {key, ...parameters})}, name(key));
 
 export function field(label, value, set, props = {}) {
