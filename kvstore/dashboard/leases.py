@@ -1,11 +1,11 @@
 """Leases, and the locks and elections that they hold or wait for.
 
 A lock is the queue of all keys under ``NAME/``, and the oldest holds it. etcd has no list of locks,
-so they are found through the leases of the page that is shown, by their keys ``NAME/LEASE``.
+so they are found through the leases, by their keys ``NAME/LEASE``. Services register under such
+keys too, and nothing in the store tells the two apart.
 """
 
 import asyncio
-import heapq
 import re
 from time import monotonic
 from typing import Final
@@ -17,6 +17,9 @@ from kvstore.dashboard.store import Store
 from kvstore.pb import rpc_pb2
 
 PAGE: Final = 50
+SEARCHED_LEASES: Final = 200
+"""Most leases that are all searched for locks, at one call each. Of more, only the page is."""
+MAX_LOCKS: Final = 50
 KEYS_SHOWN: Final = 5
 QUEUE_SHOWN: Final = 20
 MANY_KEYS: Final = 1000
@@ -27,27 +30,43 @@ MANY_KEYS_S: Final = 30.0
 class Leases:
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._large: dict[int, tuple[float, Json]] = {}
+        self._large: dict[int, tuple[float, list[bytes]]] = {}
+        """For the id of a lease with many keys, when they were read, and the sorted keys."""
         self._fetching = asyncio.Semaphore(4)
 
     async def page(self, arguments: Arguments) -> Json:
-        """List the leases whose id contains a text, from an offset, and their locks."""
+        """List the leases whose id contains a text, from an offset, and the locks.
+
+        Of the lease `opened`, list the number of keys that `keys` gives.
+        """
         ids = await self._find(text(arguments.data("text")).strip().lower())
         offset = min(arguments.number("offset"), max(len(ids) - 1, 0) // PAGE * PAGE)
         shown = ids[offset : offset + PAGE]
         now = monotonic()
-        self._large = {id_: kept for id_, kept in self._large.items() if kept[0] > now}
+        self._large = {i: kept for i, kept in self._large.items() if now < kept[0] + MANY_KEYS_S}
         stale = not self._store.has_quorum()
-        leases: list[Json]
+        leases: list[Json] = []
+        searched: dict[int, Json] = {}
         if stale:  # only the leader knows the time that is left
-            leases = [{"id": f"{id_:x}", "ttl": None, "locks": []} for id_ in shown]
+            leases = [{"id": f"{id_:x}", "ttl": None} for id_ in shown]
         else:
-            leases = [lease for lease in await asyncio.gather(*map(self._lease, shown)) if lease]
-        names = sorted({name for lease in leases for name in lease.pop("locks")})[:PAGE]
-        locks = [lock for lock in await asyncio.gather(*map(self._lock, names)) if lock["queue"]]
+            wanted = ids if len(ids) <= SEARCHED_LEASES else shown
+            searched = dict(
+                zip(wanted, await asyncio.gather(*map(self._lease, wanted)), strict=True)
+            )
+            leases = [searched[id_] for id_ in shown if searched[id_]]
+        names = sorted({name for lease in searched.values() for name in lease.pop("locks", ())})
+        locks = await asyncio.gather(*map(self._lock, names[:MAX_LOCKS]))
+        denied = sum(lease.get("count", 0) is None for lease in searched.values())
+        for lease in leases:
+            is_opened = lease["id"] == text(arguments.data("opened"))
+            most = arguments.number("keys") if is_opened else KEYS_SHOWN
+            lease["keys"] = [text(key) for key in lease.get("keys", [])[:most]]
         return {
             "leases": leases,
-            "locks": locks,
+            "locks": [lock for lock in locks if lock.get("queue")],
+            "unlisted_locks": len(names) - sum(map(bool, locks)),
+            "unsearched": len(ids) - len(searched) + denied,
             "total": len(ids),
             "offset": offset,
             "page": PAGE,
@@ -75,25 +94,28 @@ class Leases:
 
     async def _lease(self, id_: int) -> Json:
         """Return a lease, or nothing if it has ended meanwhile."""
-        _, keys = self._large.get(id_, (0, {}))
-        request = rpc_pb2.LeaseTimeToLiveRequest(ID=id_, keys=not keys)
+        read_at, keys = self._large.get(id_, (None, []))
+        request = rpc_pb2.LeaseTimeToLiveRequest(ID=id_, keys=read_at is None)
+        denied = False
         async with self._fetching:
             try:
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
             except PermissionDenied:  # the user may not read one of the lease's keys
                 request.keys = False
-                keys = {"count": None, "keys": [], "locks": []}
+                denied = True
                 response = await self._store.call("Lease/LeaseTimeToLive", request)
         if not response.grantedTTL:
             return {}
-        if not keys:
-            suffix = b"/%x" % id_
-            locks = [key[: -len(suffix)] for key in response.keys if key.endswith(suffix)]
-            first = [text(key) for key in heapq.nsmallest(KEYS_SHOWN, response.keys)]
-            keys = {"count": len(response.keys), "keys": first, "locks": locks[:PAGE]}
-            if len(response.keys) > MANY_KEYS:
-                self._large[id_] = (monotonic() + MANY_KEYS_S, keys)
-        return keys | {
+        if read_at is None:
+            keys = sorted(response.keys)
+            if len(keys) > MANY_KEYS:
+                self._large[id_] = (monotonic(), keys)
+        suffix = b"/%x" % id_
+        return {
+            "count": None if denied else len(keys),
+            "keys": keys,
+            "keys_age_s": None if read_at is None else monotonic() - read_at,
+            "locks": [key.removesuffix(suffix) for key in keys if key.endswith(suffix)],
             "id": f"{id_:x}",
             "ttl": max(response.TTL, 0),
             "granted": response.grantedTTL,
@@ -101,12 +123,13 @@ class Leases:
         }
 
     async def _lock(self, name: bytes) -> Json:
+        """Return the keys under a name, oldest first, or nothing if the user may not read them."""
         prefix = name + b"/"
         order: Json = {"sort_target": "CREATE", "sort_order": "ASCEND", "limit": QUEUE_SHOWN}
         try:
             response = await self._store.get(prefix, prefix=True, **order)
         except PermissionDenied:
-            return {"queue": []}
+            return {}
         queue = [
             {
                 "key": text(kv.key),

@@ -36,11 +36,11 @@ def test_a_lock_passes_to_its_waiter_when_the_holders_lease_is_revoked(ui, clien
         page = visit(ui, "leases")
         locks, id_ = page.get_by_label("Locks"), f"{holder.lease.id:x}"
         expect(locks.locator("h3")).to_have_text(HOSTILE[0].decode())
-        expect(locks.locator("ol li")).to_contain_text([f"holds{id_}", "waits"])
+        expect(locks.locator("ol li")).to_contain_text([f"oldest{id_}", "newer"])
         page.get_by_label(f"Revoke {id_}").click()
         expect(page.get_by_role("dialog")).to_contain_text("delete 1 key?")
         page.get_by_role("button", name="Revoke", exact=True).click()
-        expect(locks.locator("ol li")).to_contain_text([f"holds{waiting.result().lease.id:x}"])
+        expect(locks.locator("ol li")).to_contain_text([f"oldest{waiting.result().lease.id:x}"])
 
 
 def test_a_lease_counts_down(ui, client, visit):
@@ -59,7 +59,7 @@ def test_pages_fit_a_phone_and_follow_dark_mode(ui, client, visit):
     client.put("folder/" + "long" * 100, '{"a": "%s"}' % ("wide" * 100))
     client.lock("long" * 100, ttl=600)
     page = visit(ui, viewport={"width": 375, "height": 700}, color_scheme="dark")
-    routes = {"cluster": "Fsync", "keys?key=folder/" + "long" * 100: "v1", "leases": "holds"}
+    routes = {"cluster": "Fsync", "keys?key=folder/" + "long" * 100: "v1", "leases": "oldest"}
     for route, text in (routes | {"live": "Watching"}).items():
         page.goto(f"{ui.url}#/{route}")
         expect(page.locator("main")).to_contain_text(text)
@@ -80,7 +80,7 @@ def test_no_page_shows_a_hidden_character_of_a_member_or_a_user(program, visit, 
         client.lock(f"lock/{name}", ttl=600, timeout_s=WAIT_S)
         with dashboard_of(cluster, tmp_path, "--write", "--dial-timeout=20s") as ui:
             page = visit(ui)
-            routes = {"cluster": "Fsync", f"keys?key={name}/{name}": "v1", "leases": "holds"}
+            routes = {"cluster": "Fsync", f"keys?key={name}/{name}": "v1", "leases": "oldest"}
             for route, text in routes.items():
                 page.goto(f"{ui.url}#/{route}")
                 expect(page.locator("main")).to_contain_text(text)
