@@ -39,12 +39,14 @@ _TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/sv
 _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
     (client.OutcomeUnknown, 504, "The change may or may not have happened. Look before you retry"),
     (client.Unavailable, 503, "The cluster did not answer"),
-    (client.PermissionDenied, 403, "This user may not do that; for keys, try a narrower prefix"),
+    (client.PermissionDenied, 403, "This user lacks the permission"),
     (client.AuthenticationFailed, 403, "The login failed. Start kvstore ui with a valid --user"),
     (client.Compacted, 410, "That part of the history has been compacted"),
-    (client.NoSpace, 507, "The store is full. The cluster page shows what helps"),
+    (client.NoSpace, 507, "The alarm NOSPACE is active. The page Cluster shows what helps"),
     (client.ClientError, 400, "The cluster refused the request"),
 )
+_READS_OF_A_PREFIX: Final = {"children", "search", "deleted", "usage", "events"}
+"""The calls whose prefix the user enters, and so can narrow."""
 
 
 class Dashboard:
@@ -122,7 +124,7 @@ class Dashboard:
         self._monitor.compare_if_due()
         problems = [self._advise(problem) for problem in state.problems]
         if self._experiments:
-            problems = self._experiments.advise(problems)
+            problems = await self._experiments.advise(problems)
         return asdict(replace(state, problems=problems))
 
     async def _usage(self, arguments: Arguments) -> Json:
@@ -170,7 +172,7 @@ class Dashboard:
                         await response.write(json.dumps(batch).encode() + b"\n")
             except client.ClientError as error:
                 rolled_back = isinstance(error, client.RolledBack)
-                last = {"error": str(_refusal(error)), "rolled_back": rolled_back}
+                last = {"error": str(_refusal(error, "events")), "rolled_back": rolled_back}
                 await response.write(json.dumps(last).encode() + b"\n")
         return response
 
@@ -183,9 +185,12 @@ async def _add_headers(_: web.Request, response: web.StreamResponse) -> None:
     response.headers.update(authorization.HEADERS)
 
 
-def _refusal(error: client.ClientError) -> Refused:
+def _refusal(error: client.ClientError, call: str) -> Refused:
     status, advice = next(row[1:] for row in _ERRORS if isinstance(error, row[0]))
-    return Refused(status, f"{advice} ({reason_of(error)}).")
+    message = f"{advice} ({reason_of(error)})."
+    if isinstance(error, client.PermissionDenied) and call in _READS_OF_A_PREFIX:
+        message += " Enter a prefix that this user may read."
+    return Refused(status, message)
 
 
 @web.middleware
@@ -194,7 +199,7 @@ async def _checked(request: web.Request, handler: Handler) -> web.StreamResponse
         authorization.check_source(request)
         return await handler(request)
     except client.ClientError as error:
-        refused = _refusal(error)
+        refused = _refusal(error, request.match_info.get("name", ""))
     except Refused as error:
         refused = error
     return web.json_response({"error": str(refused), **refused.details}, status=refused.status)

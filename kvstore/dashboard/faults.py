@@ -2,9 +2,10 @@
 
 import asyncio
 import json
-import time
-from collections import deque
+import math
 from dataclasses import asdict
+from itertools import pairwise
+from time import monotonic
 from typing import Final
 
 from kvstore.client.settings import Settings
@@ -15,23 +16,20 @@ from kvstore.dashboard.monitor.commands import on_key, shell_word
 from kvstore.dashboard.monitor.state import Problem
 from kvstore.dashboard.probe import INTERVAL_S, PREFIX, Probe
 
-TIMELINE: Final = 50
 _ROOT: Final = "root"
 _HEALABLE: Final = ("quorum", "unknown", "down", "not-serving", "link")
 
 
 class Experiments:
-    """The fault injection, probe and timeline that all open pages share."""
+    """The fault injection and probe that all open pages share."""
 
     def __init__(self, faults: Faults, settings: Settings, monitor: ClusterMonitor) -> None:
         self._faults = faults
         self._settings = settings
         self._monitor = monitor
         self._probe: Probe | None = None
-        self._timeline: deque[Json] = deque(maxlen=TIMELINE)
-        self._measuring: Json | None = None
-        """The timeline entry (a fault or heal) that gets the probe's longest gap between writes."""
-        self._term = 0
+        self._gaps_s: dict[float, float] = {}
+        """The longest write gap after the fault or heal at each time. It outlives its probe."""
 
     async def catalogue(self, _: Arguments) -> Json:
         """Return the form of each fault."""
@@ -40,26 +38,47 @@ class Experiments:
     async def state(self, _: Arguments) -> Json:
         """Return the active faults, the probe's counts and the timeline."""
         cluster = await self._monitor.state()
-        if cluster.leader and cluster.term != self._term:
-            name = next(member.name for member in cluster.members if member.id == cluster.leader)
-            if self._term:
-                self._record("election", f"{name} was elected in term {cluster.term}")
-            self._term = cluster.term
-        output, error = await asyncio.to_thread(self._faults.send, Command("state"), "")
-        if error:
-            raise Refused(409, error)
-        state: Json = json.loads(output)
-        self._measure()
-        now = time.time()
+        state = await self._local_state()
+        timeline = state["timeline"]
         refuses_login = any(member.login_error for member in cluster.members)
         return state | {
             "prefix": PREFIX,
             # With TLS, the cluster has root's certificate, so the password may be unnecessary.
             "needs_password": refuses_login and not self._settings.user,
             "takes_password": refuses_login or self._settings.user not in ("", _ROOT),
-            "probe": self._probe.json() if self._probe else None,
-            "timeline": [entry | {"age_s": now - entry["at"]} for entry in self._timeline],
+            "probe": self._probe_json(timeline),
+            "timeline": self._with_gaps(timeline),
         }
+
+    async def _local_state(self) -> Json:
+        output, error = await asyncio.to_thread(self._faults.send, Command("state"), "")
+        if error:
+            raise Refused(409, error)
+        state: Json = json.loads(output)
+        return state
+
+    def _probe_json(self, timeline: list[Json]) -> Json | None:
+        if (probe := self._probe) is None:
+            return None
+        faults = [entry["monotonic"] for entry in timeline if entry["kind"] == "fault"]
+        since = max(filter(probe.ran_at, faults), default=0)
+        return probe.json() | {"longest_gap_s": probe.longest_gap_s(since), "saw_fault": since > 0}
+
+    def _with_gaps(self, timeline: list[Json]) -> list[Json]:
+        """Give each fault and heal that a probe has seen the longest gap until the next one."""
+        kinds = {each["monotonic"]: each["kind"] for each in timeline if each["kind"] != "election"}
+        self._gaps_s = {at: self._gaps_s[at] for at in kinds if at in self._gaps_s}
+        for since, until in pairwise([*kinds, math.inf]):
+            if self._probe is not None and self._probe.ran_at(since):
+                # An outage may outlast its heal, but what follows the next fault belongs to that.
+                cut_at = until if kinds.get(until) == "fault" else math.inf
+                self._gaps_s[since] = self._probe.longest_gap_s(since, until, cut_at)
+        now = monotonic()
+        return [
+            entry
+            | {"age_s": now - entry["monotonic"], "gap_s": self._gaps_s.get(entry["monotonic"])}
+            for entry in timeline
+        ]
 
     async def inject(self, arguments: Arguments) -> Json:
         """Inject a fault, or heal all."""
@@ -69,18 +88,12 @@ class Experiments:
             names = ", ".join([*self._faults.forms, "heal"])
             raise Refused(400, f"The field name must be one of {names}.")
         command = self._read_form(form, arguments) if form else Command(name)
-        state = await self.state(arguments)  # records the leader's term before the fault
         password = self._root_password(arguments) if form is None or form.as_root else ""
         if form:
-            _require_possible(form, state, password)
-        self._measure(reset=True)
+            _require_possible(form, await self.state(arguments), password)
         words = " ".join(map(shell_word, [name, *command.words]))
-        entry = self._record("fault", words) if form else self._record("heal", "all faults")
-        self._measuring = entry
         output, error = await asyncio.to_thread(self._faults.send, command, password)
         if error:
-            # A heal also reports the faults that hit nothing as an error, but has ended them.
-            entry["text"] += "" if output else " (failed)"
             raise Refused(409, error)
         if password:  # the command then asks for the password
             words = words.replace(name, f"{name} --user={_ROOT}", 1)
@@ -113,34 +126,35 @@ class Experiments:
             }
         if self._probe is None or not self._probe.running:
             self._probe = Probe(self._settings, self._faults.exempt(self._settings))
-            self._measuring = None
         put = f"kvstore put {self._probe.prefix}$((n++)) probe"
         return {"command": f"n=0; while sleep {INTERVAL_S}; do {put}; done"}
 
-    def advise(self, problems: list[Problem]) -> list[Problem]:
-        """Merge the problems that healing may solve, because one command helps with all."""
+    async def advise(self, problems: list[Problem]) -> list[Problem]:
+        """Advise healing where it may help. Merge those problems, as one command solves all."""
+        heal = f"{self._faults.command} heal"
+        if any(problem.kind == "nospace" for problem in problems) and await self._is_active(
+            "nospace"
+        ):
+            cause = "Alarm NOSPACE: the injected fault nospace makes the cluster refuse puts."
+            injected = Problem("nospace", f"{cause} Heal it.", heal)
+            problems = [injected if each.kind == "nospace" else each for each in problems]
         healable = [problem for problem in problems if problem.kind in _HEALABLE]
         if not healable:
             return problems
         what = ". ".join(problem.text.partition(". ")[0] for problem in healable)
         advice = f"{what}. If a fault is the cause, heal it. That also starts ended members."
-        merged = Problem(healable[0].kind, advice, f"{self._faults.command} heal")
+        merged = Problem(healable[0].kind, advice, heal)
         return [merged, *(problem for problem in problems if problem not in healable)]
+
+    async def _is_active(self, name: str) -> bool:
+        try:
+            return any(fault["name"] == name for fault in (await self._local_state())["faults"])
+        except Refused:
+            return False
 
     async def close(self) -> None:
         if self._probe is not None:
-            self._measure()
             await self._probe.stop()
-
-    def _record(self, kind: str, description: str) -> Json:
-        self._timeline.append({"kind": kind, "text": description, "at": time.time()})
-        return self._timeline[-1]
-
-    def _measure(self, *, reset: bool = False) -> None:
-        if self._probe is not None and self._probe.running:
-            gap_s = self._probe.longest_gap_s(reset=reset)
-            if self._measuring is not None:
-                self._measuring["gap_s"] = gap_s
 
 
 def _require_possible(form: Form, state: Json, password: str) -> None:

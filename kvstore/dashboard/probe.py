@@ -7,15 +7,19 @@ were applied all the same.
 
 import asyncio
 import contextlib
+import math
 import secrets
+from bisect import bisect_left, bisect_right
 from collections import Counter, deque
+from collections.abc import Iterable
+from itertools import pairwise
 from time import monotonic
 from typing import Final
 
-from kvstore.client import AsyncClient, ClientError
+from kvstore.client import AsyncClient, ClientError, NoSpace, OutcomeUnknown
 from kvstore.client.settings import Settings
 from kvstore.dashboard.arguments import Json
-from kvstore.dashboard.monitor.silence import reason_of
+from kvstore.dashboard.monitor.silence import TIMED_OUT, reason_of
 
 PREFIX: Final = "kvstore-probe/"
 INTERVAL_S: Final = 0.05
@@ -35,6 +39,7 @@ class Probe:
     Attributes:
         lost: number of acknowledged keys that are missing; None before the first check.
         failed: number of writes that got an error or no answer.
+        clean_up_error: why keys that the probe may have written were not deleted.
     """
 
     def __init__(self, writer: Settings, reader: Settings) -> None:
@@ -45,13 +50,15 @@ class Probe:
         self.acknowledged = self.checked = self.failed = 0
         self.lost: int | None = None
         self.error = ""
-        self.left_keys = False
-        self._last_at = self._began = monotonic()
-        self._times: deque[float] = deque(maxlen=int(WINDOW_S / INTERVAL_S))
-        self._failure_times: deque[float] = deque(maxlen=self._times.maxlen)
+        self.clean_up_error = ""
+        self._may_have_written = False
+        self._began = monotonic()
+        self._ended = math.inf
+        self._times: list[float] = []
+        """When each write was acknowledged. `MAX_S` limits their number."""
+        self._failure_times: deque[float] = deque(maxlen=int(WINDOW_S / INTERVAL_S))
         self._applied_failures: Counter[int] = Counter()
         """For each key's number, the failed writes that are known to have been applied."""
-        self._longest_s = 0.0
         self._stopping = asyncio.Event()
         self._task = asyncio.create_task(self._run())
 
@@ -59,12 +66,20 @@ class Probe:
     def running(self) -> bool:
         return not self._task.done()
 
-    def longest_gap_s(self, *, reset: bool = False) -> float:
-        """Return the longest time without an acknowledgement since the last reset."""
-        longest = max(self._longest_s, monotonic() - self._last_at if self.running else 0)
-        if reset:
-            self._longest_s = 0
-        return longest
+    def ran_at(self, moment: float) -> bool:
+        """Return whether the probe was writing at a monotonic time."""
+        return self._began <= moment < self._ended
+
+    def longest_gap_s(
+        self, since: float, until: float = math.inf, cut_at: float = math.inf
+    ) -> float:
+        """Return the longest time without an acknowledgement that overlaps a period of the run.
+
+        No time after `cut_at` counts. All three moments are monotonic times.
+        """
+        times = [self._began, *self._times, min(self._ended, monotonic())]
+        period = times[max(bisect_right(times, since) - 1, 0) : bisect_left(times, until) + 1]
+        return max((min(end, cut_at) - start for start, end in pairwise(period)), default=0)
 
     async def stop(self) -> None:
         """Stop writing, check once more, and delete the keys."""
@@ -73,6 +88,7 @@ class Probe:
 
     def json(self) -> Json:
         now = monotonic()
+        last_at = self._times[-1] if self._times else self._began
         return {
             "running": self.running,
             "prefix": self.prefix,
@@ -82,8 +98,8 @@ class Probe:
             "failed": self.failed,
             "applied_failures": self._applied_failures.total(),
             "error": self.error,
-            "left_keys": self.left_keys,
-            "gap_s": now - self._last_at if self.running else 0,
+            "clean_up_error": self.clean_up_error,
+            "gap_s": now - last_at if self.ran_at(now) else 0,
             "age_s": now - self._began,
             "ages_s": _ages(self._times, now),
             "failure_ages_s": _ages(self._failure_times, now),
@@ -98,13 +114,20 @@ class Probe:
             try:
                 await self._write()
             finally:
+                self._ended = monotonic()
                 checking.cancel()
-            self.left_keys = True
-            with contextlib.suppress(ClientError, TimeoutError):
-                async with asyncio.timeout(CLEAN_UP_S):
-                    await self._check()
-                    await self._reader.delete(self.prefix, prefix=True)
-                    self.left_keys = False
+            if self._may_have_written:
+                await self._clean_up()
+
+    async def _clean_up(self) -> None:
+        try:
+            async with asyncio.timeout(CLEAN_UP_S):
+                await self._check()
+                await self._reader.delete(self.prefix, prefix=True)
+        except ClientError as error:
+            self.clean_up_error = reason_of(error)
+        except TimeoutError:
+            self.clean_up_error = TIMED_OUT
 
     async def _write(self) -> None:
         while not self._stopping.is_set() and monotonic() < self._began + MAX_S:
@@ -113,15 +136,14 @@ class Probe:
                 response = await self._writer.put(key, "probe", prev_kv=True)
             except ClientError as error:
                 self.error = reason_of(error)
+                self._may_have_written |= isinstance(error, OutcomeUnknown | NoSpace)
                 self.failed += 1
                 self._failure_times.append(monotonic())
             else:
                 if earlier_writes := response.prev_kv.version:
                     self._applied_failures[self.acknowledged] = earlier_writes
-                now = monotonic()
-                self._longest_s = max(self._longest_s, now - self._last_at)
-                self._times.append(now)
-                self._last_at = now
+                self._may_have_written = True
+                self._times.append(monotonic())
                 self.error = ""
                 self.acknowledged += 1
             await asyncio.sleep(INTERVAL_S)
@@ -157,5 +179,5 @@ def _connect(settings: Settings) -> AsyncClient:
     )
 
 
-def _ages(times: deque[float], now: float) -> list[float]:
+def _ages(times: Iterable[float], now: float) -> list[float]:
     return [round(now - at, 2) for at in times if now - at < WINDOW_S]

@@ -24,6 +24,7 @@ from kvstore.cli.local_cluster.planning.facts import is_quorum, label
 from kvstore.cli.local_cluster.planning.steps import dropping
 from kvstore.cli.local_cluster.repair import repair
 from kvstore.cli.local_cluster.repair_options import RepairOptions
+from kvstore.cli.local_cluster.timeline import Timeline
 from kvstore.testing.access.rpc_errors import needs_login
 from kvstore.testing.clusters.member_faults import start_again
 from kvstore.testing.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
@@ -45,6 +46,7 @@ class LocalFaults:
         self._heals_at: dict[Injection, float] = {}
         self._ended: deque[Injection] = deque(maxlen=MAX_ENDED)
         """The faults that have ended since the last ``heal``."""
+        self.timeline = Timeline()
         warnings.filterwarnings("ignore", ".* affects no link")  # the caller gets an error instead
 
     def handle(self, request: Request, caller: Caller) -> Response:
@@ -93,13 +95,14 @@ class LocalFaults:
             finally:
                 self._cluster.say = own_say
 
-    def report(self) -> None:
+    def report(self, healed_at: float | None = None) -> None:
         """Print the faults that have ended. The caller holds ``cluster.busy``."""
         for injection in [each for each in self._active if not each.active]:
             if timer := self._active.pop(injection):
                 timer.cancel()
                 del self._heals_at[injection]
             self._ended.append(injection)
+            self.timeline.add("heal", str(injection), healed_at)
             self._write(f"Healed: {_with_hits(injection)}\n")
 
     def killed(self) -> set[str]:
@@ -119,6 +122,7 @@ class LocalFaults:
             self._cluster.observe(self._cluster.members)
         if request.name == "rollback":
             self._check_added_members()
+        began = time.monotonic()
         injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
         heals_at = time.monotonic() + (request.for_s or 0)
         if injection.unit == "byte" and not injection.active:
@@ -132,6 +136,7 @@ class LocalFaults:
             except FaultMissed as error:
                 injection.heal()
                 raise FaultMissed(f"{error}, so nothing is injected") from None
+        self.timeline.add("fault", str(injection), began)
         text = f"Injected: {_with_hits(injection)}"
         if injection.active or injection.unit == "call":  # a call fault may already be used up
             self._active[injection] = None
@@ -189,11 +194,12 @@ class LocalFaults:
         damaged = [member for member in ended_members if member.name in problems]
         down = [member.name for member in ended_members if member not in damaged]
         active = cluster.faults
+        began = time.monotonic()
         if damaged:  # the others may have no quorum, so do not wait until they serve
             signal_all(cluster.members, signal.SIGCONT)
             start_again(cluster, cluster.resolve(*down))
         cluster.heal(members=not damaged)
-        self.report()
+        self.report(began)
         ended = list(self._ended)
         self._ended.clear()
         lines = [
@@ -244,6 +250,7 @@ class LocalFaults:
             "ended": [describe(fault) for fault in injected if fault not in active],
             "ephemeral": cluster._disposable,
             "start_command": f"{kvstore_command()} local --faults {flags}".strip(),
+            **self.timeline.json(),
         }
 
     def _list(self) -> str:

@@ -171,15 +171,17 @@ class Supervisor:
                 self._reported_error = text
                 self._printer.write(f"The members run on, but looking after them fails: {text}\n")
 
-    def _new_leaders(self) -> list[Member]:
-        """Return the winners of the elections since the last call, oldest first."""
+    def _new_leaders(self) -> dict[int, Member]:
+        """Return the winners of the elections since the last call by term, oldest first."""
         pipes = self._cluster.reports
         won = {term: m for m in self._members for term in pipes[m.name].take_terms_won()}
-        return [won[term] for term in sorted(won)]
+        return {term: won[term] for term in sorted(won)}
 
     def _report(self) -> None:
         self._logs.show_new_lines()
         elected = self._new_leaders()
+        for term, member in elected.items():
+            self._faults.timeline.add("election", f"{member.name} was elected in term {term}")
         if self._dashboard and (ended := self._dashboard.report_end()):
             self._printer.write(ended)
         if self._plane and (ended := self._plane.report_ends()):
@@ -197,7 +199,7 @@ class Supervisor:
                     self._restart_ended()
             finally:
                 self._cluster.busy.release()
-        for member in elected:
+        for member in elected.values():
             if pid(member) != self._leader_pid:
                 self._leader_pid = pid(member)
                 self._printer.write(f"{member.name} (pid {pid(member)}) leads now.\n")

@@ -260,15 +260,27 @@ def _space_problems(state: ClusterState) -> Iterator[Problem]:
         "Delete keys that you do not need (kvstore du shows the largest), then discard the history"
         " and defragment."
     )
-    if _alarms(state, "NOSPACE"):
-        cause = "Alarm NOSPACE: a database has reached its quota, so puts are refused."
-        command = f"{FREE_SPACE} && kvstore alarm disarm"
-        yield with_quorum(state.quorum, "nospace", cause, advice, command)
-        return
     shares = [
         (m.db_bytes / m.quota_bytes, m.name) for m in state.members if m.db_bytes and m.quota_bytes
     ]
     share, name = max(shares, default=(0.0, ""))
+    if _alarms(state, "NOSPACE"):
+        if len(shares) == len(state.members) and share < QUOTA_WARNING_SHARE:
+            cause = (
+                f"Alarm NOSPACE: puts are refused, although the fullest database uses {share:.0%}"
+                " of its quota."
+            )
+            remedy = "Disarm it. If it returns, check the free disk space and the size of writes."
+            yield with_quorum(state.quorum, "nospace", cause, remedy, "kvstore alarm disarm")
+        else:
+            cause = "Alarm NOSPACE: puts are refused, because a database may be at its quota."
+            if share >= QUOTA_WARNING_SHARE:
+                cause = (
+                    f"Alarm NOSPACE: puts are refused, and {name} uses {share:.0%} of its quota."
+                )
+            command = f"{FREE_SPACE} && kvstore alarm disarm"
+            yield with_quorum(state.quorum, "nospace", cause, advice, command)
+        return
     if share >= QUOTA_WARNING_SHARE:
         cause = f"{name} has used {share:.0%} of its quota."
         yield with_quorum(state.quorum, "quota", cause, advice, FREE_SPACE)

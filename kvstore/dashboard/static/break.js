@@ -106,9 +106,6 @@ function chart(probe) {
 function probeView() {
   const {probe} = state;
   const running = Boolean(probe?.running);
-  const lastFault = state.timeline.findLastIndex((entry) => entry.kind === "fault");
-  const gaps = state.timeline.slice(Math.max(lastFault, 0)).flatMap((entry) => entry.gap_s ?? []);
-  const gap = gaps.length ? Math.max(...gaps) : undefined; // an outage may outlast the click on Heal
   const stalled = running && probe.gap_s > 0.5;
   return h("section.card.stack", {"aria-label": "Probe"},
     h("div.row.spread.headline",
@@ -120,17 +117,18 @@ function probeView() {
       tile("Failed", number(probe.failed), h("span.dim", `${number(probe.applied_failures)} applied all the same`)),
       tile("Lost", h("span.coloured", {class: probe.lost ? "bad" : "ok"}, number(probe.lost)), h("span.dim", `of ${number(probe.checked)} read back`)),
       stalled ? tile("No write for", h("span.coloured.warn", `${probe.gap_s.toFixed(1)} s`), h("span.dim", probe.error))
-        : tile("Write gap", gap === undefined ? "–" : `${gap.toFixed(2)} s`, h("span.dim", "longest since the last fault"))),
+        : tile("Write gap", `${probe.longest_gap_s.toFixed(2)} s`, h("span.dim", probe.saw_fault ? "longest since the last fault" : "longest since the probe started"))),
     running && chart(probe),
-    probe?.left_keys && !running && h("p.note.warn", "The cluster did not answer, so the keys under ", name(probe.prefix), " are still there."));
+    probe?.clean_up_error && h("p.note.warn", "The probe could not delete its keys (", visible(probe.clean_up_error), "). They may still be under ", name(probe.prefix), "."));
 }
 
 function timelineView() {
   const tones = {fault: "fault", election: "lead", heal: "ok"};
   const row = (entry) => h("li",
     h("time", clock(new Date(1000 * entry.at))), h("span.badge", {class: tones[entry.kind]}, entry.kind), h("span", visible(entry.text)),
-    entry.gap_s !== undefined && h("span.count", `longest write gap ${entry.gap_s.toFixed(2)} s`));
-  return state.timeline.length > 0 && h("section.card", {"aria-label": "Timeline"}, h("ol.events", state.timeline.map(row).reverse()));
+    entry.gap_s !== null && h("span.count", `longest write gap ${entry.gap_s.toFixed(2)} s`));
+  return state.timeline.length > 0 && h("section.card", {"aria-label": "Timeline"}, h("ol.events", state.timeline.map(row).reverse()),
+    state.timeline_is_cut && h("p.dim", `Only the last ${state.timeline.length} entries are kept.`));
 }
 
 export function view() {

@@ -63,6 +63,13 @@ def test_the_alarm_of_a_removed_member_only_needs_disarming(member, command):
     assert command in problem.command
 
 
+@pytest.mark.parametrize(("db_bytes", "discards"), [(79, False), (80, True), (None, True)])
+def test_nospace_costs_the_history_only_if_a_database_may_be_full(db_bytes, discards):
+    (problem,) = problems_of(cluster(db_bytes=db_bytes, alarms=[("NOSPACE", "c")]))
+    assert ("compaction" in problem.command) == discards
+    assert problem.command.endswith("kvstore alarm disarm")
+
+
 def test_without_the_member_list_no_member_is_taken_for_removed():
     state = cluster(name="http://c:1", alarms=[("CORRUPT", "dead")])
     del state.members[:2]

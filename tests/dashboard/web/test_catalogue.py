@@ -14,7 +14,7 @@ from kvstore.client import Client, ClientError, Compacted, OutcomeUnknown
 from kvstore.testing.kinds.catalogue import CATALOGUE
 from kvstore.testing.launch.processes import wait_until
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, paste
-from tests.dashboard.web.dashboards import started
+from tests.dashboard.web.dashboards import button, started
 from tests.harness.ports import free_base_port
 
 LATER_FAULT = '''
@@ -326,6 +326,11 @@ def test_with_authentication_a_fault_takes_roots_password_and_never_shows_it(vis
         wait_until(lambda: ui.call("faults")["needs_password"], WAIT_S, "the login is refused")
         assert "root's password" in ui.call("fault", 403, name="nospace")["error"]
         page = visit(ui, "break")
+        button(page, "Start the probe").click()
+        expect(page.get_by_label("Failed", exact=True).locator("b")).not_to_have_text("0")
+        button(page, "Stop the probe").click()
+        expect(button(page, "Start the probe")).to_be_visible()
+        expect(page.get_by_label("Probe", exact=True).locator(".note")).to_have_count(0)
         form = fill_in(page, "nospace", Root="wrong")
         form.get_by_role("button", name="Inject").click()
         expect(form).to_contain_text("root's password is wrong")

@@ -133,6 +133,17 @@ def test_a_restricted_user_sees_no_revisions_or_sizes_that_were_not_read(restric
     expect(page.get_by_label("Largest keys")).to_have_count(0)
 
 
+def test_a_refused_save_does_not_advise_a_prefix(restricted, visit):
+    ui, root = restricted
+    root.put("app/b", "")
+    page = visit(ui, "keys?prefix=app/&key=app/b")
+    button(page, "Edit").click()
+    button(page, "Save").click()
+    expect(page.get_by_role("alert")).to_have_text(
+        "This user lacks the permission (permission denied)."
+    )
+
+
 @ON_ONE_SERVER
 def test_keys_are_refreshed_although_the_members_report_no_progress(ui, client, visit):
     """That is so for a user who may not call Status, if the client port serves no metrics."""

@@ -42,7 +42,9 @@ def test_each_fault_causes_an_election_and_loses_no_write(visit, tmp_path, base)
             page.get_by_label(f"{action} {leader}").click()
             expect(health).to_contain_text(re.compile(f"2 of 3 members serve; (?!{leader})"))
             expect(timeline).to_contain_text(
-                re.compile(rf"was elected in term \d+[\d:]+fault{action.lower()} {leader}longest")
+                re.compile(
+                    rf"was elected in term \d+[\d:]+fault{action.lower()} {leader}[^:]*longest"
+                )
             )
             expect(page.locator("footer code")).to_contain_text(f" {action.lower()} {leader}")
             before = count(page, "Acknowledged")
