@@ -44,7 +44,7 @@ async def _write_if_unchanged(store: Store, key: bytes, expected: int, change: P
         return result.revision
     kvs = (await store.get(key)).kvs
     what = "deleted" if not kvs else "changed" if expected else "created"
-    message = f"Someone else has {what} this key, so nothing was written."
+    message = f"This key was {what} in the meantime, so nothing was written."
     raise Refused(409, message, entry=describe(kvs[0]) if kvs else None)
 
 

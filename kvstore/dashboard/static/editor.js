@@ -7,6 +7,7 @@ import {changed, selection} from "./selection.js";
 import {fromHex, isBinary, isJson, number, toHex} from "./text.js";
 import {alert, button, choice, compare, debounced, dialog, diffView, field} from "./widgets.js";
 
+const NO_ANSWER = [0, 504]; // the statuses of a write that may have been applied
 const drafts = new Map();
 
 addEventListener("beforeunload", (event) => {
@@ -29,7 +30,7 @@ function valueOf({format, text, crlf}) {
 export const hasDraft = (key) => drafts.has(key);
 
 export function begin(entry, format) {
-  if (!drafts.has(entry.key)) drafts.set(entry.key, {...content(entry.value, format), base: entry.value, expected: entry.mod_revision, wasJson: isJson(entry.value)});
+  if (!drafts.has(entry.key)) drafts.set(entry.key, {...content(entry.value, format), base: entry.value, expected: entry.mod_revision, unconfirmed: [], wasJson: isJson(entry.value)});
   showSave(entry.key);
   draw();
 }
@@ -46,6 +47,7 @@ const showSave = debounced(async (key) => {
 });
 
 function switchFormat(draft, format) {
+  if (draft.saving) return;
   try {
     const next = content(valueOf(draft), format);
     Object.assign(draft, next, {error: next.format !== format && "These bytes can be edited only as hex."});
@@ -60,10 +62,19 @@ export async function noticeChange(key, entry) {
   const draft = drafts.get(key);
   const revision = entry?.mod_revision ?? 0;
   if (!draft || draft.saving || revision === (draft.conflict?.revision ?? draft.expected)) return;
+  if (draft.unconfirmed.some(({value}) => value === entry?.value)) return noticeOwnSave(key, draft, entry);
   // Offer to overwrite a version only together with its diff, so the user has seen what is replaced.
   const diff = await compare(draft.base, entry?.value ?? null).catch(() => null);
   if (diff) draft.conflict = {revision, diff};
   draw();
+}
+
+// A save without an answer was applied after all. Further typing continues from that version.
+function noticeOwnSave(key, draft, {value, mod_revision: revision}) {
+  const sent = draft.unconfirmed.findLast((each) => each.value === value);
+  if (sent.text === draft.text) drafts.delete(key);
+  else Object.assign(draft, {base: value, expected: revision, unconfirmed: [], conflict: null, error: null});
+  notify(`The key has the value that you saved, at revision ${number(revision)}.`);
 }
 
 const breaksJson = (draft) => draft.wasJson && draft.format === "Text" && !isJson(draft.text);
@@ -82,6 +93,7 @@ function save(key, draft, expected) {
 async function write(key, draft, expected) {
   if (draft.saving) return;
   Object.assign(draft, {saving: true, error: null});
+  draw();
   try {
     const {revision} = await call("put", {key, value: valueOf(draft), expected});
     drafts.delete(key);
@@ -89,6 +101,10 @@ async function write(key, draft, expected) {
     changed();
   } catch (error) {
     Object.assign(draft, {saving: false, error});
+    if (NO_ANSWER.includes(error.status)) {
+      draft.unconfirmed.push({value: valueOf(draft), text: draft.text});
+      if (!selection.rev) changed(); // changes during the save went unnoticed
+    }
     if (error.status === 409) await noticeChange(key, error.body.entry);
   }
   draw();
@@ -103,7 +119,7 @@ function input(draft, submit, focus) {
   return [
     h("div.row", choice("Format", ["Text", "Hex"], draft.format, (format) => switchFormat(draft, format)),
       breaksJson(draft) && h("span.badge.warn", "no longer valid JSON")),
-    h("textarea", {value: draft.text, oninput, onkeydown, rows: 9, spellcheck: "false", "aria-label": "New value", created: (element) => focus && element.focus()}),
+    h("textarea", {value: draft.text, oninput, onkeydown, rows: 9, readonly: Boolean(draft.saving), spellcheck: "false", "aria-label": "New value", created: (element) => focus && element.focus()}),
     alert(draft.error),
   ];
 }
@@ -120,8 +136,8 @@ export function view(key) {
   return h("div.stack", {key: "editor", oninput: () => showSave(key)},
     input(draft, submit, true),
     h("div.row",
-      button("Save", submit, {class: "solid"}),
-      button("Cancel", cancel)),
+      button(draft.saving ? "Saving…" : "Save", submit, {class: "solid", disabled: draft.saving}),
+      button("Cancel", cancel, {disabled: draft.saving})),
     conflict && h("div.note.warn.stack", {role: "alert", created: (element) => element.scrollIntoView({block: "nearest"})},
       h("p", conflict.revision ? `Someone else changed this key at revision ${number(conflict.revision)}, while you were editing:` : "Someone else deleted this key while you were editing."),
       conflict.revision > 0 && diffView(conflict.diff),

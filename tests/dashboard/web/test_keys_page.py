@@ -2,6 +2,7 @@
 
 from urllib.parse import quote
 
+import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Put
@@ -115,6 +116,32 @@ def test_a_concurrent_change_is_shown_and_never_overwritten(ui, client, visit):
     button(page, f"Replace revision {revision:,} with my draft").click()
     expect(value(page)).to_have_text("mine")
     assert client.value("key") == "mine"
+
+
+@ON_ONE_SERVER
+@pytest.mark.parametrize("types_on", [False, True])
+def test_a_save_that_is_applied_after_its_timeout_is_not_blamed_on_others(
+    ui, client, visit, types_on
+):
+    client.put("key", "first")
+    page = visit(ui, "keys?key=key")
+    held = []
+    page.route("**/api/put", lambda request: held.append(request), times=1)
+    button(page, "Edit").click()
+    page.get_by_label("New value").fill("mine")
+    with page.expect_request("**/api/put"):
+        button(page, "Save").click()
+    expect(button(page, "Saving…")).to_be_disabled()
+    held[0].fulfill(status=504, json={"error": "timed out"})
+    expect(page.get_by_role("alert")).to_have_text("timed out")
+    if types_on:
+        page.get_by_label("New value").fill("mine, and more")
+    revision = ui.call("put", **held[0].request.post_data_json)["revision"]
+    expect(page.get_by_role("status")).to_contain_text(f"you saved, at revision {revision:,}")
+    expect(page.get_by_role("alert")).to_have_count(0)
+    if types_on:
+        button(page, "Save").click()
+    expect(value(page)).to_have_text("mine, and more" if types_on else "mine")
 
 
 def test_a_value_that_is_no_longer_json_is_saved_only_after_a_question(ui, client, visit):
