@@ -77,7 +77,7 @@ async def skipped(store: Store, arguments: Arguments) -> Json:
     prefix = arguments.data("prefix")
     await store.view(prefix, last)  # a replay would wait for a revision that does not exist
     batch = Batch()
-    replay = store.events(prefix, max(first - 1, 0), last, prefix=True)
+    replay = store.past_events(prefix, max(first - 1, 0), last, prefix=True)
     async with replay_timeout(), contextlib.aclosing(replay):
         async for event in replay:
             if not left:

@@ -100,7 +100,7 @@ class Store(AsyncClient):
         """
         return Watch(self._connection, idle_s, **fields)
 
-    def events(
+    def past_events(
         self, key: bytes, after: int, until: int, *, prefix: bool, **fields: Any
     ) -> AsyncGenerator[kv_pb2.Event]:
         """Yield the events of a key or prefix between two revisions, oldest first."""
@@ -109,8 +109,8 @@ class Store(AsyncClient):
     async def deletions(
         self, key: bytes, after: int, until: int, *, prefix: bool
     ) -> AsyncGenerator[kv_pb2.KeyValue]:
-        """Yield the deletions among `events`."""
-        events = self.events(key, after, until, prefix=prefix, filters=["NOPUT"])
+        """Yield the deletions among `past_events`."""
+        events = self.past_events(key, after, until, prefix=prefix, filters=["NOPUT"])
         async with contextlib.aclosing(events):
             async for event in events:
                 if event.type:

@@ -6,7 +6,9 @@ from playwright.sync_api import expect
 
 from kvstore.client import Put
 from kvstore.dashboard.events import BATCH_EVENTS
-from tests.dashboard.web.dashboards import ON_ONE_SERVER, button
+from kvstore.testing import Cluster
+from tests.dashboard.monitor.shell import WAIT_S
+from tests.dashboard.web.dashboards import ON_ONE_SERVER, button, dashboard_of
 
 
 def watching(ui, visit, route="live"):
@@ -62,6 +64,21 @@ def test_changes_that_a_pause_pushes_off_the_list_can_be_shown(ui, client, visit
     client.put("later", "")
     expect(events).to_contain_text("Paused; 1 new event")
     expect(events.get_by_role("link")).to_have_text(newest_first(350))
+
+
+def test_a_rollback_is_noted_and_changes_before_it_are_not_offered(visit, tmp_path):
+    with Cluster(1, tmp_path / "cluster", links=False) as cluster:
+        cluster.start()
+        snapshot = cluster.snapshot()
+        with dashboard_of(cluster, tmp_path, "--dial-timeout=20s") as ui:
+            _, events = watching(ui, visit)
+            put_at_once(cluster.client(timeout_s=WAIT_S), range(BATCH_EVENTS + 1))
+            expect(button(events, "Show them")).to_be_visible()
+            cluster.rollback(snapshot)
+            expect(events).to_contain_text("may be missing")
+            expect(button(events, "Show them")).to_have_count(0)
+            cluster.client(timeout_s=WAIT_S).put("after", "")
+            expect(events.get_by_role("link").first).to_have_text("after")
 
 
 def test_the_list_outlives_a_visit_to_a_key_and_catches_up(ui, client, visit):
