@@ -80,11 +80,27 @@ function create(tag, parent) {
   return graphic ? document.createElementNS(SVG, tag) : document.createElement(tag);
 }
 
+let focusPath = []; // the page's focused element and its ancestors. A dialog returns the focus to it.
+
+function trackFocus(event) {
+  if (event.target.closest?.("dialog")) return;
+  focusPath = event.type === "focusin" ? event.composedPath() : [];
+}
+
+// If the focused element is gone, keep the keyboard in its section rather than at the page's top.
+function rescueFocus() {
+  if (document.activeElement !== document.body || focusPath[0]?.isConnected) return;
+  const section = focusPath.find((element) => element.isConnected && element.matches?.("section, main"));
+  section?.setAttribute("tabindex", -1);
+  section?.focus({preventScroll: true});
+}
+
 let view = () => [];
 let due = false;
 
 export function mount(content) {
   view = content;
+  for (const type of ["focusin", "pointerdown"]) addEventListener(type, trackFocus);
   document.body.replaceChildren();
   draw();
 }
@@ -96,5 +112,6 @@ export function draw() {
   queueMicrotask(() => {
     due = false;
     updateChildren(document.body, view().flat(Infinity));
+    rescueFocus();
   });
 }

@@ -154,6 +154,7 @@ export function askForNewKey(prefix) {
       input(draft, (event) => event.target.form.requestSubmit(), false),
     ],
     action: "Create",
+    hasInput: () => draft.text !== "",
     confirm: async () => {
       await call("put", {key: draft.key, value: valueOf(draft), expected: 0}).catch((error) => {
         throw error.status === 409 ? new Error("This key exists already, so nothing was written.") : error;

@@ -211,7 +211,7 @@ function deletedView() {
   const row = ({key, revision}) => h("li",
     button(name(key), () => go({key, deleted: "yes"}), {class: "plain"}), h("span.count", `at ${number(revision)}`));
   const status = replay.busy ? "Replaying the history…" : !deleted?.complete ? "These are the latest; search to find others."
-    : !deleted.rows.length && !replay.error && "None is in the history.";
+    : !deleted.rows.length && !replay.error && "There are none since the last compaction.";
   return h("section.deleted", {"aria-label": "Deleted keys"},
     button(deleted ? "Refresh deleted keys" : "Show deleted keys", () => findDeleted(false, {keep: true}), {class: "small"}),
     deleted && [failure(replay.error, deleted.view), h("ul", deleted.rows.map(row)), status && h("p.dim", status),

@@ -79,9 +79,9 @@ const latest = (text) => (typeof text === "function" ? text() : text);
 export const closeDialog = () => document.querySelector("dialog")?.close();
 
 // Show a dialog. `body` returns its content; `title` and `action` may be functions, too.
-// If `confirm` throws, the dialog stays and says why.
-export function dialog({title, body, action, confirm, danger = false}) {
-  open = {title, body, action, confirm, danger, error: null, busy: false, key: Symbol()};
+// If `confirm` throws, the dialog stays and says why. While `hasInput()`, Esc asks before it closes.
+export function dialog({title, body, action, confirm, danger = false, hasInput = () => false}) {
+  open = {title, body, action, confirm, danger, hasInput, asks: false, error: null, busy: false, key: Symbol()};
   draw();
 }
 
@@ -107,10 +107,21 @@ export function dialogView() {
     if (open === shown) open = null;
     draw();
   };
-  return h("dialog", {key: shown.key, created: (element) => element.showModal(), onclose, "aria-labelledby": "question"},
+  const ask = (asks) => {
+    shown.asks = asks;
+    draw();
+  };
+  // Browsers let a page refuse only the first `cancel` event, so the key itself is intercepted.
+  const onkeydown = (event) => {
+    if (event.key !== "Escape" || !shown.hasInput()) return;
+    event.preventDefault();
+    ask(!shown.asks);
+  };
+  return h("dialog", {key: shown.key, created: (element) => element.showModal(), onclose, onkeydown, "aria-labelledby": "question"},
     h("form", {onsubmit},
       h("h2", {id: "question"}, latest(shown.title)), h("div.stack", shown.body()), alert(shown.error),
+      shown.asks && h("p.note.warn.row.spread", {role: "alert"}, "Discard what you have typed?", button("Discard", close, {class: "danger"})),
       h("div.row.end",
-        button(shown.action ? "Cancel" : "Close", close, {autofocus: shown.danger}),
+        button(shown.asks ? "Keep it" : shown.action ? "Cancel" : "Close", shown.asks ? () => ask(false) : close, {autofocus: shown.danger}),
         shown.action && h("button", {type: "submit", class: shown.danger ? "danger solid" : "solid", "aria-disabled": shown.busy && "true"}, latest(shown.action)))));
 }

@@ -80,7 +80,7 @@ def test_a_compaction_removes_an_open_version_and_the_deleted_keys(ui, client, v
     client.compact(revision)
     expect(history.locator("b")).to_have_text(["v3"])
     expect(history).to_contain_text(f"History before revision {revision:,} was compacted.")
-    expect(deleted).to_contain_text("None is in the history.")
+    expect(deleted).to_contain_text("There are none since the last compaction.")
 
 
 @ON_ONE_SERVER

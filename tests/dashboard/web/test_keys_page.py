@@ -6,7 +6,8 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Put
-from tests.dashboard.monitor.shell import HOSTILE, paste
+from kvstore.testing.launch.processes import wait_until
+from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, paste
 from tests.dashboard.web.dashboards import ON_ONE_SERVER, button
 
 
@@ -129,9 +130,9 @@ def test_a_save_that_is_applied_after_its_timeout_is_not_blamed_on_others(
     page.route("**/api/put", lambda request: held.append(request), times=1)
     button(page, "Edit").click()
     page.get_by_label("New value").fill("mine")
-    with page.expect_request("**/api/put"):
-        button(page, "Save").click()
+    button(page, "Save").click()
     expect(button(page, "Saving…")).to_be_disabled()
+    wait_until(lambda: page.title() and held, WAIT_S, "the request")  # a call runs the handlers
     held[0].fulfill(status=504, json={"error": "timed out"})
     expect(page.get_by_role("alert")).to_have_text("timed out")
     if types_on:
@@ -284,6 +285,42 @@ def test_any_bytes_stay_text_and_survive_an_edit(ui, client, visit, tmp_path):
         expect(tree).to_contain_text(shown)
     expect(tree).to_contain_text(r"é 名前 🙂 \xe2\x80\xaeevil \x1b[31m %41 & #")
     assert page.locator("main img, main script").count() == 0
+
+
+@ON_ONE_SERVER
+def test_a_joiner_is_escaped_unless_it_is_part_of_an_emoji(ui, client, visit):
+    family = "👩\u200d👩\u200d👧"
+    client.put("key", f"{family} a\u200db 🙂\u200d🙂")
+    shown = value(visit(ui, "keys?key=key"))
+    expect(shown.locator(".escape")).to_have_count(2)
+    assert shown.text_content() == rf"{family} a\xe2\x80\x8db 🙂\xe2\x80\x8d🙂"
+
+
+@ON_ONE_SERVER
+def test_escape_asks_before_it_discards_a_new_value(ui, client, visit):
+    page = visit(ui, "keys")
+    button(page, "New key").click()
+    page.get_by_label("New value").fill("typed")
+    for _ in range(3):
+        page.keyboard.press("Escape")
+    button(page, "Keep it").click()
+    expect(page.get_by_label("New value")).to_have_value("typed")
+    page.keyboard.press("Escape")
+    button(page, "Discard").click()
+    expect(page.locator("dialog")).to_have_count(0)
+
+
+@ON_ONE_SERVER
+def test_the_focus_stays_with_the_key_after_save_cancel_and_delete(ui, client, visit):
+    client.put("key", "value")
+    page = visit(ui, "keys?key=key")
+    key = page.get_by_label("Key", exact=True)
+    for first, second in (("Edit", "Cancel"), ("Edit", "Save"), ("Delete", "Delete 1 key")):
+        button(key, first).press("Enter")
+        button(page, second).press("Enter")
+        expect(key).to_be_focused()
+        if second == "Save":
+            expect(key).to_contain_text("version 2")
 
 
 @ON_ONE_SERVER

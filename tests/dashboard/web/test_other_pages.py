@@ -64,6 +64,15 @@ def test_pages_fit_a_phone_and_follow_dark_mode(ui, client, visit):
         page.goto(f"{ui.url}#/{route}")
         expect(page.locator("main")).to_contain_text(text)
         assert page.evaluate("document.documentElement.scrollWidth") <= 375, route
+    page.goto(f"{ui.url}#/space")
+    page.get_by_role("button", name="Measure").click()
+    lines_of_first_word = """(label) => {
+        const word = new Range();
+        word.setStart(label.firstChild, 0);
+        word.setEnd(label.firstChild, label.textContent.indexOf(" "));
+        return word.getClientRects().length;
+    }"""
+    assert page.get_by_text("Defragmenting frees").evaluate(lines_of_first_word) == 1
     expect(page.locator("body")).to_have_css("background-color", "rgb(17, 20, 23)")
 
 
