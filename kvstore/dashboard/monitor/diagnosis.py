@@ -273,11 +273,7 @@ def _space_problems(state: ClusterState) -> Iterator[Problem]:
             remedy = "Disarm it. If it returns, check the free disk space and the size of writes."
             yield with_quorum(state.quorum, "nospace", cause, remedy, "kvstore alarm disarm")
         else:
-            cause = "Alarm NOSPACE: puts are refused, because a database may be at its quota."
-            if share >= QUOTA_WARNING_SHARE:
-                cause = (
-                    f"Alarm NOSPACE: puts are refused, and {name} uses {share:.0%} of its quota."
-                )
+            cause = "Alarm NOSPACE: a database has reached its quota, so puts are refused."
             command = f"{FREE_SPACE} && kvstore alarm disarm"
             yield with_quorum(state.quorum, "nospace", cause, advice, command)
         return
