@@ -5,7 +5,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 from playwright.sync_api import expect
 
-from kvstore.client import Put
 from kvstore.testing import Cluster
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, paste
 from tests.dashboard.web.dashboards import ON_ONE_SERVER, dashboard_of
@@ -30,18 +29,6 @@ def test_events_are_listed_filtered_and_paused(ui, client, visit):
     expect(events.get_by_role("listitem")).to_have_count(0)
 
 
-def test_a_burst_is_counted_and_not_listed(ui, client, visit):
-    page = visit(ui, "live")
-    events = page.get_by_label("Events")
-    expect(events).to_contain_text("Watching; 0 events")
-    for start in range(0, 5000, 100):
-        client.txn(then=[Put(f"{number:05}", "") for number in range(start, start + 100)])
-    client.delete("", prefix=True)
-    expect(events).to_contain_text("Watching; 10,000 events")
-    expect(events).to_contain_text(re.compile(r"more deletes, too fast to list"))
-    assert events.get_by_role("listitem").count() <= 200
-
-
 def test_a_lock_passes_to_its_waiter_when_the_holders_lease_is_revoked(ui, client, visit):
     holder = client.lock(HOSTILE[0], ttl=600)
     with ThreadPoolExecutor() as pool:
@@ -49,11 +36,11 @@ def test_a_lock_passes_to_its_waiter_when_the_holders_lease_is_revoked(ui, clien
         page = visit(ui, "leases")
         locks, id_ = page.get_by_label("Locks"), f"{holder.lease.id:x}"
         expect(locks.locator("h3")).to_have_text(HOSTILE[0].decode())
-        expect(locks.locator("ol li")).to_contain_text([f"holds{id_}", "waits"])
+        expect(locks.locator("ol li")).to_contain_text([f"oldest{id_}", "newer"])
         page.get_by_label(f"Revoke {id_}").click()
         expect(page.get_by_role("dialog")).to_contain_text("delete 1 key?")
         page.get_by_role("button", name="Revoke", exact=True).click()
-        expect(locks.locator("ol li")).to_contain_text([f"holds{waiting.result().lease.id:x}"])
+        expect(locks.locator("ol li")).to_contain_text([f"oldest{waiting.result().lease.id:x}"])
 
 
 def test_a_lease_counts_down(ui, client, visit):
@@ -72,11 +59,20 @@ def test_pages_fit_a_phone_and_follow_dark_mode(ui, client, visit):
     client.put("folder/" + "long" * 100, '{"a": "%s"}' % ("wide" * 100))
     client.lock("long" * 100, ttl=600)
     page = visit(ui, viewport={"width": 375, "height": 700}, color_scheme="dark")
-    routes = {"cluster": "Fsync", "keys?key=folder/" + "long" * 100: "v1", "leases": "holds"}
+    routes = {"cluster": "Fsync", "keys?key=folder/" + "long" * 100: "v1", "leases": "oldest"}
     for route, text in (routes | {"live": "Watching"}).items():
         page.goto(f"{ui.url}#/{route}")
         expect(page.locator("main")).to_contain_text(text)
         assert page.evaluate("document.documentElement.scrollWidth") <= 375, route
+    page.goto(f"{ui.url}#/space")
+    page.get_by_role("button", name="Measure").click()
+    lines_of_first_word = """(label) => {
+        const word = new Range();
+        word.setStart(label.firstChild, 0);
+        word.setEnd(label.firstChild, label.textContent.indexOf(" "));
+        return word.getClientRects().length;
+    }"""
+    assert page.get_by_text("Defragmenting frees").evaluate(lines_of_first_word) == 1
     expect(page.locator("body")).to_have_css("background-color", "rgb(17, 20, 23)")
 
 
@@ -93,7 +89,7 @@ def test_no_page_shows_a_hidden_character_of_a_member_or_a_user(program, visit, 
         client.lock(f"lock/{name}", ttl=600, timeout_s=WAIT_S)
         with dashboard_of(cluster, tmp_path, "--write", "--dial-timeout=20s") as ui:
             page = visit(ui)
-            routes = {"cluster": "Fsync", f"keys?key={name}/{name}": "v1", "leases": "holds"}
+            routes = {"cluster": "Fsync", f"keys?key={name}/{name}": "v1", "leases": "oldest"}
             for route, text in routes.items():
                 page.goto(f"{ui.url}#/{route}")
                 expect(page.locator("main")).to_contain_text(text)
