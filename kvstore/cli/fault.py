@@ -58,7 +58,8 @@ def parser() -> Parser:
                 dest="for_s",
                 type=quantities.seconds,
                 metavar="DURATION",
-                help="heal the fault after this time, such as 10s; the command returns at once",
+                help="heal the fault this long after its injection, such as 10s; the command does"
+                " not wait for that",
             )
         if name == "heal" or (fault and OFFERED[name].as_root):
             for flag, text in (("user", "root or root:PASSWORD"), ("password", "root's password")):

@@ -71,8 +71,8 @@ def _directories(options: argparse.Namespace) -> dict[str, Path]:
     members = local_members(directory) or {directory.name or str(directory): directory}
     if unknown := [name for name in options.members if name not in members]:
         raise LocalError(
-            f"there is no member {unknown[0]!r}: use {', '.join(members)}."
-            " For the changes of a key, use kvstore history"
+            f"{unknown[0]!r} is not in {directory}, which has {', '.join(members)}. For an added"
+            " member, pass its own --data-dir. For the changes of a key, use kvstore history"
         )
     if not options.data_dir:
         sys.stderr.write(f"Cluster: {directory.absolute()}\n")

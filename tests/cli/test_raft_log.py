@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cli import log as command
+from kvstore.cli.local_cluster import fault_socket
 from kvstore.cli.raft_log.logs import Cell, Column, Table
 from kvstore.cli.raft_log.operations import Detail, describe
 from kvstore.pb import rpc_pb2 as pb
@@ -17,6 +19,7 @@ from kvstore.server.auth.tokens import Identity
 from kvstore.server.node.as_user import encode_as
 from kvstore.server.node.request import Kind, encode
 from kvstore.testing import Cluster, FaultMissed, wait_until
+from kvstore.testing.access.rpc_errors import retry
 from kvstore.testing.access.security import User, enable_auth
 from raft import CONF_CHANGE, NORMAL
 from tests.cli.fault_command import HANG_S, connect, fault, serving
@@ -61,6 +64,11 @@ def test_each_detail_shows_more_of_a_request():
     assert line(Kind.AS_USER, body, Detail.VALUES) == keys.replace('b"', r'b"=secret\x0a')
 
 
+def test_open_ranges_and_leases_are_shown():
+    assert line(Kind.DELETE_RANGE, pb.DeleteRangeRequest(key=b"z", range_end=b"\0")) == "del z.."
+    assert line(Kind.PUT, pb.PutRequest(key=b"..", lease=255)) == 'put ".." lease 00000000000000ff'
+
+
 def test_no_password_hash_or_token_is_shown():
     add = pb.AuthUserAddRequest(name="ann", password="secret", hashedPassword="$2b$hash")
     assert line(Kind.AUTH, encode_operation("UserAdd", add), Detail.VALUES) == "auth UserAdd"
@@ -86,6 +94,9 @@ def test_mistakes_are_named(log, tmp_path):
     assert "no write-ahead log in" in log("--data-dir=.", code=1)
     assert "use kvstore history" in log("--data-dir=.", "fruit", code=1)
     assert list(tmp_path.iterdir()) == []
+    Path("member/snap").mkdir(parents=True)
+    Path("member/snap/db").touch()
+    assert "has a --wal-dir" in log("--data-dir=.", code=1)
 
 
 @pytest.mark.medium
@@ -116,6 +127,7 @@ def test_lag_makes_a_member_need_a_snapshot_every_time_and_changes_no_key(log, f
     with serving(*flags):
         for target in ("follower", "leader", "follower"):
             name = re.search(r"kill (\w+) until it needs a snapshot", fault("lag", target))[1]
+            assert "down already" in fault("lag", name, code=1)
             assert "needs a majority" in fault("lag", "leader", code=1)
             assert re.search(r"^: *\n\d+ +.*del filler\.\.filler", log(), re.MULTILINE)
             before = (directory / f"{name}.log").read_text().count("installed a snapshot")
@@ -150,3 +162,23 @@ def test_a_lag_that_takes_too_long_is_undone(tmp_path, monkeypatch):
         with pytest.raises(FaultMissed, match="lower --snapshot-count"):
             cluster.lag("follower")
         assert all(member.running for member in cluster.members)
+
+
+@pytest.mark.medium
+def test_a_lag_is_listed_while_it_fills_the_log():
+    with (
+        serving("--flags=--snapshot-count=1000000000"),
+        fault_socket.connect(Path(".kvstore/local")) as connection,
+    ):
+        connection.sendall(b'{"name": "lag", "arguments": ["follower"]}\n')
+        row = re.compile(r"^kill infra\d until it needs a snapshot +(\w+)", re.MULTILINE)
+        assert wait_until(lambda: row.search(fault("list")), HANG_S, "its row")[1] == "active"
+
+
+@pytest.mark.medium
+def test_lag_refuses_a_cluster_with_an_added_member():
+    with serving() as cluster:
+        with connect(cluster.port) as client:
+            add = partial(client.add_member, f"http://127.0.0.1:{cluster.port + 5}", learner=True)
+            retry(add, HANG_S, "a learner is added")
+        assert "other members have joined" in fault("lag", "follower", code=1)

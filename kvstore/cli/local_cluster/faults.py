@@ -255,7 +255,8 @@ class LocalFaults:
 
     def _list(self) -> str:
         rows = []
-        for injection in dict.fromkeys([*self._ended.copy(), *self._active.copy()]):
+        known = [*self._ended.copy(), *self._active.copy()]
+        for injection in dict.fromkeys([*known, *self._cluster.faults]):  # one may be under way
             state = "active" if injection.active else "healed"
             if injection.active and (when := self._heals_at.get(injection)):
                 state += f", {max(0, when - time.monotonic()):.0f} s left"

@@ -13,7 +13,7 @@ from kvstore.server.migrate.directory import segment_version
 from kvstore.server.node.applied import APPLIED_KEY, decode_applied
 from kvstore.server.storage.backend.contract import META
 from kvstore.server.storage.backend.peek import peek
-from kvstore.server.storage.errors import StorageError, WrongFormat
+from kvstore.server.storage.errors import StorageError, WalNotInitialised, WrongFormat
 from kvstore.server.storage.wal.replay import SUFFIX, Replay
 from kvstore.server.storage.wal.tail import Tail
 from raft import Entry, SnapshotMeta, untagged
@@ -88,17 +88,19 @@ class Logs:
 
     def _read(self, column: Column) -> tuple[Replay, int]:
         """Return a member's log, and the last index that its files show to be committed."""
-        directory = self._directories[column.name]
+        database = self._directories[column.name] / "member" / "snap" / "db"
         try:
             log = self._tails[column.name].read()
             if segment_version(Path(log.segments[0].path)) == format1.VERSION:
                 raise WrongFormat("kvstore 0.1.0 wrote this log: start its member to convert it")
         except (StorageError, OSError) as error:
-            column.error = str(error)
+            is_elsewhere = isinstance(error, WalNotInitialised) and database.exists()
+            advice = ". If the member has a --wal-dir, name that directory" if is_elsewhere else ""
+            column.error = f"{error}{advice}"
             return Replay(), 0
         column.term = log.state.hard_state.term
         # The log's own commit index lags, because it is written only along with later entries.
-        raw = peek(directory / "member" / "snap" / "db", META, APPLIED_KEY)
+        raw = peek(database, META, APPLIED_KEY)
         applied = decode_applied(raw) if raw else SnapshotMeta()
         index = min(applied.index, log.state.last_index)  # the member may have gone on meanwhile
         entry = _entry(log, index)

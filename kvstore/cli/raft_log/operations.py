@@ -82,11 +82,16 @@ def _word(data: bytes) -> str:
 
 def _put(request: rpc_pb2.PutRequest, detail: Detail) -> str:
     shows_value = detail is Detail.VALUES and not request.ignore_value
-    return _word(request.key) + (f"={_word(request.value)}" if shows_value else "")
+    value = f"={_word(request.value)}" if shows_value else ""
+    lease = f" lease {request.lease:016x}" if request.lease else ""
+    return _word(request.key) + value + lease
 
 
 def _keys(request: rpc_pb2.DeleteRangeRequest | rpc_pb2.RangeRequest | rpc_pb2.Compare) -> str:
-    return "..".join(map(_word, filter(None, [request.key, request.range_end])))
+    if not request.range_end:
+        return _word(request.key)
+    bounds = (request.key, request.range_end)
+    return "..".join("" if bound == b"\0" else _word(bound) for bound in bounds)  # \0: no bound
 
 
 def _txn(request: rpc_pb2.TxnRequest, detail: Detail) -> str:

@@ -25,17 +25,27 @@ _FILLER: Final = rpc_pb2.DeleteRangeRequest(key=b"filler", range_end=b"filler")
 def lag(self: Cluster, number: Target) -> Injection:
     """Kill a member, and fill the log until it needs a snapshot. Healing starts it again.
 
-    The entries change neither keys nor the revision. By default, it takes about 15,000 of them.
+    The entries delete the empty range ``filler..filler``, so they change neither keys nor the
+    revision. By default, it takes about 15,000 of them, and several seconds. The fault gives up
+    after two minutes.
 
     Args:
         number: the member.
 
-    Raises FaultMissed if the other members are not a majority, or are not kvstore's.
+    Raises FaultMissed if the other members are not a majority, or are not this cluster's own
+    processes of kvstore.
     """
     [victim] = self.resolve(number)
-    others = {require_leader(self), *self.followers()} - {victim}
+    name = self.members[victim].name
+    if not self.members[victim].running:
+        raise FaultMissed(f"lag kills {name} itself, and it is down already: heal first")
+    leader = require_leader(self)
+    listed = self._admin.call(leader, "Cluster/MemberList", rpc_pb2.MemberListRequest()).members
+    if len(listed) > len(self.numbers):  # one of them might keep the entries, and then lead
+        raise FaultMissed("lag does not work on a cluster that other members have joined")
+    others = {leader, *self.followers()} - {victim}
     if 2 * len(others) <= len(self.numbers):
-        raise FaultMissed(f"lag needs a majority of members besides {self.members[victim].name}")
+        raise FaultMissed(f"lag needs a majority of members besides {name}")
     _log_index(self, min(others), "first")  # fail before the kill if the metric is missing
     injection = self.kill(victim)
     injection.detail = "until it needs a snapshot"
