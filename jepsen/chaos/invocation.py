@@ -53,10 +53,12 @@ class Invocation:
 
     def without_password(self, command: str) -> str:
         """Mask the password of --user in a shell command, since reports get shared."""
-        if not (user := self.options.user):
-            return command
-        hidden = f"{user.partition(':')[0]}:PASSWORD"
-        return shlex.join(word.replace(user, hidden) for word in shlex.split(command))
+        return shlex.join(map(self.masked, shlex.split(command))) if self.options.user else command
+
+    def masked(self, text: str) -> str:
+        """Mask the password wherever a text has the NAME:PASSWORD of --user."""
+        user = self.options.user
+        return text.replace(user, f"{user.partition(':')[0]}:PASSWORD") if user else text
 
     def facts(self) -> dict[str, str]:
         return facts(self.options.seed, self.options.size, self.server, self.options.flags)

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import grpc
 
+from jepsen.chaos import interrupts
 from jepsen.chaos.faults import Done, Fault, changes, cluster_options, fair_time
 from jepsen.chaos.faults.base import RECOVERY_S, ChangeStuck, NoLeader, NothingToHit, all_running
 from jepsen.chaos.progress import Progress
@@ -57,7 +58,7 @@ def start_cluster(
 ) -> Iterator[Cluster]:
     """Run a cluster that is prepared for these faults. `options` go to `Cluster`.
 
-    Raises NotStarted.
+    Raises NotStarted, Interrupted.
     """
     needed = cluster_options(kinds)
     with ExitStack() as disks, ExitStack() as stack:
@@ -65,7 +66,8 @@ def start_cluster(
             cluster = stack.enter_context(Cluster(size, directory, **(needed | options)))
             for kind in kinds:
                 kind.prepare(cluster, disks)  # `disks` closes last: it must outlive the members
-            cluster.start()
+            with interrupts.raising():
+                cluster.start()
         except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
             raise NotStarted(str(error)) from error
         except grpc.RpcError as error:
@@ -195,6 +197,11 @@ class Nemesis:
             await asyncio.to_thread(fault.end, done)
             if not done.effect:
                 self._progress.say(f"           {fault.name} missed: it had no effect")
+        except asyncio.CancelledError:
+            if begun.is_set():  # only its end counts its hits, so do not call it a miss
+                done.effect = done.effect or 1
+                done.detail = f"{done.detail} (cut short)".strip()
+            raise
         except NothingToHit:
             done.detail = f"it needs {fault.needs}"
             self._progress.say(f"{record.start / 1e9:7.1f} s  {fault.name} skipped: {done.detail}")

@@ -4,19 +4,20 @@ import itertools
 import shlex
 import shutil
 import sys
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
 
-from jepsen.chaos import tuning
+from jepsen.chaos import interrupts, tuning
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError, ask, facts
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.runner import HISTORY, Plan, Result, run
 from jepsen.checkers import terms
 from jepsen.episodes import runner as episodes
 from jepsen.mutants.registry import Chaos, Mutant, mutants
-from jepsen.report import circumstances, glossary, html, terminal
+from jepsen.report import circumstances, glossary, headline, html, junit, terminal
 from jepsen.verdict import Finding, Verdict
 from kvstore.testing.net import unshare
 from kvstore.testing.recording.records import Fault, Validity
@@ -38,10 +39,7 @@ a check passes if:
 
 
 def execute(invocation: Invocation) -> Validity:
-    """Run, print the verdict and write the report.
-
-    Raises NotStarted, or KeyboardInterrupt with a text that says what was kept.
-    """
+    """Run, print the verdict and write the report. Raises NotStarted."""
     options = invocation.options
     if options.network == "namespaces":
         unshare.enter()
@@ -62,7 +60,7 @@ def execute(invocation: Invocation) -> Validity:
         if validity is Validity.UNKNOWN:
             unknown_runs += 1
         print(f"\nNo failure in {count(number, 'run')} ({unknown_runs} unknown).\n")
-        if number == options.until_failure:
+        if number == options.until_failure or interrupts.received():
             break
     return Validity.UNKNOWN if unknown_runs else Validity.VALID
 
@@ -95,23 +93,19 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     )
     command = invocation.repeat(seed=seed, until_failure=None)
     report = directory / REPORT
-    try:
-        with Progress(sys.stdout) as progress:
-            progress.say(f"seed {plan.seed}, in {directory}")
-            if options.binary:
-                version = ask(invocation.server, "--version").partition("\n")[0]
-                progress.say(printable(f"server: {shlex.join(invocation.server)} ({version})", 300))
-            result = run(
-                plan, progress=progress, narrow=partial(_episode_command, invocation, plan)
-            )
-            progress.phase("writing the report")
-            narrow = partial(_narrower_command, invocation, result)
-            mask = invocation.without_password
-            html.write(report, page(result, mask(command), narrow=lambda each: mask(narrow(each))))
-    except KeyboardInterrupt:
-        written = directory / HISTORY
-        how = f"history so far: {written}" if written.exists() else "clients had done nothing yet"
-        raise KeyboardInterrupt(how) from None
+    began = time.monotonic()
+    with Progress(sys.stdout) as progress:
+        progress.say(f"seed {plan.seed}, in {directory}")
+        if options.binary:
+            version = ask(invocation.server, "--version").partition("\n")[0]
+            progress.say(printable(f"server: {shlex.join(invocation.server)} ({version})", 300))
+        result = run(plan, progress=progress, narrow=partial(_episode_command, invocation, plan))
+        progress.phase("writing the report")
+        narrow = partial(_narrower_command, invocation, result)
+        mask = invocation.without_password
+        cases = [_case(each, result, mask(command)) for each in result.verdicts]
+        junit.write(directory, cases, time.monotonic() - began)
+        html.write(report, page(result, mask(command), narrow=lambda each: mask(narrow(each))))
     brief = sys.stdout.isatty()  # scripts read the lines of the checks that passed
     notes = _untested(
         result, lists_absent=not brief or bool(options.named_faults or options.every_fault)
@@ -119,16 +113,24 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     print(
         terminal.summary(result.verdicts, result.records, notes, brief=brief, narrow=narrow), end=""
     )
-    if options.mutant:
+    if options.mutant and not interrupts.received():
         outcome = mutant_outcome(result.verdicts, mutants()[options.mutant])
         print(f"mutant {options.mutant}: {outcome}")
     if result.validity is Validity.UNKNOWN:
         print(_choices(invocation, result), end="")
     print(f"report: {report}")
     print(f"repeat: {_runnable(command)}")
-    if not plan.episode:
+    if (directory / HISTORY).exists():
         print("judge again:", shlex.join([sys.executable, "-m", "jepsen", "check", str(directory)]))
     return result.validity
+
+
+def _case(verdict: Verdict, result: Result, command: str) -> junit.Case:
+    """Return one check's verdict for the JUnit file. `command` repeats the run."""
+    lines = [verdict.summary, *(f"{each.kind}: {each.text}" for each in verdict.findings)]
+    lines += [f"report: {result.plan.directory / REPORT}", f"repeat: {command}"]
+    details = "\n".join(filter(None, lines))
+    return junit.Case(verdict.checker, verdict.validity, headline.sentence([verdict]), details)
 
 
 def _choices(invocation: Invocation, result: Result) -> str:
@@ -211,7 +213,7 @@ def summary(result: Result) -> str:
 
 
 def _untested(result: Result, *, lists_absent: bool) -> list[str]:
-    if result.plan.episode:
+    if result.plan.episode or interrupts.received():
         return []
     hit = {each.name for each in result.records if isinstance(each, Fault) and each.effect}
     untested = [name for name in dict.fromkeys(result.plan.faults) if name not in hit]

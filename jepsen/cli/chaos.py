@@ -3,14 +3,13 @@
 import argparse
 import secrets
 import shutil
-import signal
 import sys
 import tempfile
 from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
 
-from jepsen.chaos import server_command
+from jepsen.chaos import interrupts, server_command
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.runner import HISTORY, NotStarted
 from jepsen.cli.arguments import parse
@@ -18,7 +17,8 @@ from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
 from jepsen.programs import command as program_command
-from kvstore.system.stop_signals import stop_signals
+from jepsen.report import junit
+from kvstore.system.stop_signals import EXIT_BY_SIGNAL
 from kvstore.testing.launch.processes import PROGRAM, NotInTime
 from kvstore.testing.net import namespaces
 from kvstore.testing.recording.file import FILE_NAME
@@ -31,18 +31,17 @@ def main(arguments: Sequence[str]) -> int:
     words, options, command = parse(arguments)
     if options.seed is None:
         options.seed = secrets.randbelow(1_000_000_000)
-    ended_by = signal.SIGINT
+    with interrupts.handling():
+        code = _execute(words, options, command)
+        if number := interrupts.received():
+            sys.stderr.write("interrupted; all processes have ended\n")
+            return EXIT_BY_SIGNAL + number
+        return code
 
-    def end(number: int, _: object) -> None:
-        """Stop as after Ctrl-C: write the history, remove members, mounts and proxies."""
-        nonlocal ended_by
-        ended_by = signal.Signals(number)
-        if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:  # in background jobs of scripts
-            signal.signal(signal.SIGINT, signal.default_int_handler)
-        signal.raise_signal(signal.SIGINT)
 
-    for number in set(stop_signals()) - {signal.SIGINT}:
-        signal.signal(number, end)
+def _execute(
+    words: Sequence[str], options: argparse.Namespace, command: Sequence[str] | None
+) -> int:
     try:
         if options.network == "namespaces" and (why := namespaces.missing()):
             raise UsageError(f"--network=namespaces: {why}")
@@ -55,9 +54,6 @@ def main(arguments: Sequence[str]) -> int:
         if validity is Validity.VALID and options.out is None:
             _delete_members_data(invocation.directory)
         return EXIT_CODES[validity]
-    except KeyboardInterrupt as interrupt:
-        sys.stderr.write("; ".join(["\ninterrupted", *interrupt.args]) + "\n")
-        return 128 + ended_by
     except NotStarted as error:
         sys.stderr.write(f"the cluster did not start: {error}\n")
     except NotInTime as error:
@@ -110,6 +106,7 @@ def _directory(out: Path | None) -> Path:
     names: tuple[str, ...] = (
         HISTORY,
         REPORT,
+        junit.FILE_NAME,
         FILE_NAME,
         "program.log",
         "copy-1.log",

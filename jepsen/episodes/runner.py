@@ -25,7 +25,7 @@ from typing import Any, Final, TypeGuard
 
 import grpc
 
-from jepsen.chaos import tuning
+from jepsen.chaos import interrupts, tuning
 from jepsen.chaos.final_checks import crash_in
 from jepsen.chaos.nemesis import NotStarted, start_cluster
 from jepsen.episodes import faults, outcomes, steps
@@ -181,8 +181,9 @@ class _Run:
             try:  # Ctrl-C can come while the threads start, and must stop those that have started
                 shares = self._numbers_by_thread()
                 jobs.extend(threads.submit(self._run_in_sequence, numbers) for numbers in shares)
-                for job in as_completed(jobs):
-                    job.result()
+                with contextlib.suppress(interrupts.Interrupted), interrupts.raising():
+                    for job in as_completed(jobs):
+                        job.result()
             finally:
                 self._stop_threads(jobs)
         self._say(f"{time.monotonic() - self._began:7.1f} s  {self._summary()}")
@@ -379,10 +380,12 @@ class _Run:
     def _verdict(self) -> Verdict:
         checked = sum(tally.served.total() + tally.refused.total() for tally in self._tallies)
         why_unknown = "" if self._findings else self._why_inconclusive()
+        if interrupts.received() and not self._findings:
+            why_unknown = f"{count(len(self._passed), 'episode')} had passed"
         validity = Validity.UNKNOWN if why_unknown else Validity.VALID
         note = why_unknown or count(len(self._passed) + self._failures.total(), "episode")
         verdict = Verdict(CHECKER, validity, checked, note=note)
-        if owed := self._owed():
+        if (owed := self._owed()) and not interrupts.received():
             shortfall = f"time ran out before enough episodes of {', '.join(owed)}"
             # Episodes get half of --seconds, so this doubles the time that they have had.
             seconds = 4 * (self._settings.seconds + OWED_S)

@@ -7,11 +7,13 @@ import shlex
 import shutil
 import subprocess
 import sys
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from jepsen.chaos import interrupts
 from jepsen.chaos.invocation import REPORT, Invocation, UsageError
 from jepsen.chaos.progress import LinesOnly, Progress
 from jepsen.programs import notes, shrink, trial
@@ -24,7 +26,7 @@ from jepsen.programs.output import last_lines
 from jepsen.programs.plan import Plan
 from jepsen.programs.processes import CHECK
 from jepsen.programs.references import Comparison
-from jepsen.report import html
+from jepsen.report import html, junit
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.checks.verdict import Verdict
@@ -38,6 +40,8 @@ from kvstore.testing.report.program_run import ProgramRun, Shrunk, by_anchor
 from kvstore.text.words import printable
 
 LAST_LINES: Final = 10
+MAX_NAME: Final = 200
+"""The longest name of the test in the JUnit file, which is the program's command."""
 MAX_SPELLED: Final = 60
 """Most steps listed in the printed command that repeats a run. A longer run gets only its seed."""
 _RunTrial = Callable[[Plan, Progress], Outcome]
@@ -105,7 +109,7 @@ def plan_of(invocation: Invocation) -> Plan:
 
 
 def execute(invocation: Invocation) -> Validity:
-    """Test the program. Raises NotStarted, UsageError, or KeyboardInterrupt with the logs' path."""
+    """Test the program. Raises NotStarted, UsageError."""
     options = invocation.options
     directory = invocation.directory
     plan = plan_of(invocation)
@@ -114,6 +118,7 @@ def execute(invocation: Invocation) -> Validity:
         run_trial = Comparison(plan, trial.run).trial
     if not plan.sweeps:
         run_trial = Control(run_trial).trial
+    began = time.monotonic()
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
@@ -121,19 +126,14 @@ def execute(invocation: Invocation) -> Validity:
             progress.phase("writing the report")
             verdict, sentence = judge(plan, outcome)
             run = _report(invocation, plan, outcome, verdict, sentence)
-            _write(invocation, run)
+            _write(invocation, run, outcome, began)
             _save(run, directory, progress)
             if options.shrink and run.validity is Validity.INVALID and outcome.hits:
                 progress.say(run.sentence)
-                shrunk = _shrink(invocation, plan, run_trial, outcome, verdict, progress)
-                run = replace(run, shrunk=shrunk, sentence=_with_fewest(run, verdict, shrunk))
-                _write(invocation, run)
+                run = _shrink(invocation, plan, run_trial, outcome, verdict, run, progress)
+                _write(invocation, run, outcome, began)
     except (CannotStart, ControlPlaneError) as error:
         raise UsageError(str(error)) from None
-    except KeyboardInterrupt:
-        raise KeyboardInterrupt(
-            f"all processes have ended, and their logs are in {directory}"
-        ) from None
     print(_summary(run, outcome, directory / REPORT))
     return run.validity
 
@@ -144,8 +144,11 @@ def _shrink(
     run_trial: _RunTrial,
     first: Outcome,
     verdict: Verdict,
+    run: ProgramRun,
     progress: Progress,
-) -> Shrunk:
+) -> ProgramRun:
+    """Return the report with the fewest faults that fail, or after an interrupt with a note."""
+    failing = [step for step, _ in first.hits]
     numbers = itertools.count(1)
     changes = dict[str, object](shrink=None)
     if plan.strict and not plan.check and not verdict.failed_check:
@@ -154,24 +157,36 @@ def _shrink(
         changes["timeout"] = round(max(plan.may_take_s, plan.timeout_s))
 
     def fails(steps: Sequence[Step]) -> bool:
+        if interrupts.received():
+            raise interrupts.Interrupted
         directory = plan.directory / "shrink" / str(number := next(numbers))
         directory.mkdir(parents=True, exist_ok=True)
         names = ", ".join(map(str, steps)) or "no fault"
         progress.phase(f"shrinking, run {number}: {names}")
         smaller = replace(plan, steps=steps, directory=directory)
         outcome = run_trial(smaller, LinesOnly(lambda _: None))
+        if outcome.interrupted:
+            raise interrupts.Interrupted
         rerun, _ = judge(smaller, outcome)
         invalid = rerun.validity is Validity.INVALID
         progress.say(f"  run {number}: {printable(_problem(rerun)) if invalid else 'passed'}")
+        is_same = invalid and _failure_kind(outcome) == _failure_kind(first)
         if verdict.failed_check:
-            return verdict.failed_check in rerun.errors
-        return invalid and _failure_kind(outcome) == _failure_kind(first)
+            is_same = verdict.failed_check in rerun.errors
+        if is_same:
+            failing[:] = steps
+        return is_same
 
     blamed = [found.first.fault for found in verdict.found]
     suspects = [step for step, fault in first.hits if fault in blamed]
-    fewest, failures = shrink.shrink([step for step, _ in first.hits], fails, suspects)
+    try:
+        fewest, failures = shrink.shrink(tuple(failing), fails, suspects)
+    except interrupts.Interrupted:
+        so_far = f"The fewest faults that had failed by then are --steps={spell(failing)}."
+        return replace(run, notes=[*run.notes, f"Shrinking was interrupted. {so_far}"])
     command = invocation.repeat(steps=spell(fewest), **changes)
-    return Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
+    shrunk = Shrunk([str(step) for step in fewest], failures, shrink.CONFIRMATIONS, command)
+    return replace(run, shrunk=shrunk, sentence=_with_fewest(run, verdict, shrunk))
 
 
 def _failure_kind(outcome: Outcome) -> tuple[bool, ...]:
@@ -246,14 +261,18 @@ def _save(run: ProgramRun, directory: Path, progress: Progress) -> None:
         progress.say(f"{file.FILE_NAME} is not complete: {error}")
 
 
-def _write(invocation: Invocation, run: ProgramRun) -> None:
-    """Write the report. Mask the password of --user, since reports get shared."""
+def _write(invocation: Invocation, run: ProgramRun, outcome: Outcome, began: float) -> None:
+    """Write the report and the JUnit file. Mask the password of --user, since both get shared."""
     if invocation.options.user:
         hide = invocation.without_password
         shrunk = run.shrunk and replace(run.shrunk, command=hide(run.shrunk.command))
         run = replace(run, program=hide(run.program), repeat=hide(run.repeat), shrunk=shrunk)
         run = replace(run, choices={purpose: hide(each) for purpose, each in run.choices.items()})
-    html.write(invocation.directory / REPORT, program.render(run))
+    report = invocation.directory / REPORT
+    details = invocation.masked(_summary(run, outcome, report).strip())
+    case = junit.Case(printable(run.program, MAX_NAME), run.validity, run.sentence, details)
+    junit.write(invocation.directory, [case], time.monotonic() - began)
+    html.write(report, program.render(run))
 
 
 def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:

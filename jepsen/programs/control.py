@@ -36,14 +36,14 @@ class Control:
         plan = replace(plan, control=self._recording)
         outcome = self._run_trial(plan, progress)
         outcome.control = plan.control
-        if outcome.untested or outcome.differences:
+        if outcome.untested or outcome.interrupted or outcome.differences:
             return outcome
         verdict = plan.judge(outcome.recording)
         if not verdict.needs_control:
             return outcome
         progress.say("A watch or a leased key seems lost or left over, so a control run follows.")
         self._run_control(plan, progress, outcome, verdict)
-        if outcome.untested or not verdict.errors:
+        if outcome.untested or outcome.interrupted or not verdict.errors:
             return outcome
         if replace(plan, control=outcome.control).judge(outcome.recording).errors:
             return outcome
@@ -57,6 +57,9 @@ class Control:
         directory.mkdir(exist_ok=True)
         fault_free = replace(plan, steps=(), faults=(), directory=directory)
         control = trial.run(fault_free, progress, phases=partial(self._observe, verdict))
+        if control.interrupted:
+            outcome.interrupted = True
+            return
         if control.culprit or control.untested or self._recording is None:
             self._recording = plan.control
             outcome.culprit = control.culprit

@@ -10,8 +10,10 @@ import sys
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, cast
 
+from jepsen.chaos import interrupts
+from jepsen.programs import supervisor
 from jepsen.programs.output import Panics
 from kvstore.testing.recording.run import Exit, Line
 
@@ -27,7 +29,10 @@ _NOT_FOUND: Final = re.compile(rb"(?:\d|sh): (\S+): (?:command )?not found$")
 """Matches a shell's "not found" message, but not a server's "error: not found"."""
 _LINES_AT_ONCE: Final = 2000
 """Most lines kept from one pipe read, so that a flood of output cannot delay the faults."""
+HURRIED_GRACE_S: Final = 1.0
+"""Time between SIGTERM and SIGKILL after an interrupt, since CI soon kills the whole job."""
 _DRAIN_S: Final = 1.0
+_POLL_S: Final = 0.1
 _SUPERVISOR: Final = (sys.executable, "-P", "-m", "jepsen.programs.supervisor")
 
 
@@ -154,7 +159,7 @@ class _Pipes(asyncio.SubprocessProtocol):
         self._drained = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport = transport
+        self._transport = cast(asyncio.SubprocessTransport, transport)
 
     def pipe_data_received(self, fd: int, data: bytes) -> None:
         *lines, rest = (self._unfinished[fd] + data).split(b"\n")
@@ -172,10 +177,20 @@ class _Pipes(asyncio.SubprocessProtocol):
         self._drained.set()
 
     async def close(self) -> None:
+        while not (self._exited.is_set() or interrupts.received()):
+            await self._exit_within(_POLL_S)
+        await self._exit_within(HURRIED_GRACE_S)
+        if not self._exited.is_set():
+            with contextlib.suppress(ProcessLookupError):
+                self._transport.send_signal(supervisor.HURRY)
         await self._exited.wait()
         with contextlib.suppress(TimeoutError):  # a daemon that escaped may hold the pipes
             await asyncio.wait_for(self._drained.wait(), _DRAIN_S)
         self._transport.close()
+
+    async def _exit_within(self, seconds: float) -> None:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._exited.wait(), seconds)
 
 
 def _ending(code: int) -> str:

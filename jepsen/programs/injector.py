@@ -23,6 +23,7 @@ from kvstore.testing.kinds.kind import Kind
 from kvstore.testing.kinds.settling import Settling
 from kvstore.testing.kube import faults as request_faults
 from kvstore.testing.kube.control_plane import ControlPlane
+from kvstore.testing.recording import records
 
 CLOSING_SHARE: Final = 0.25
 """The largest fraction of a run reserved for its final faults (see `schedule.closing`)."""
@@ -101,13 +102,22 @@ class Injector:
             if not (paused := self._skips(each.name)):
                 if self._settling:
                     self._settling.note_watches()
-                record = await self._nemesis.inject(self._fault(each), self._seconds(each))
+                record = await self._inject(each)
                 if self._settling and record.effect and each.name == "pause-holder":
                     self._settling.note_thaw()
                 if not record.effect and (kind := kind_of(catalogue[each.name])):
                     self._missed[kind.needs] = record.end
                 if record.effect or not over.is_set():  # omit a fault cut short by the run's end
                     self._outcome.steps.append((each.step, record))
+
+    async def _inject(self, each: Timed) -> records.Fault:
+        earlier = len(self._nemesis.injected)
+        try:
+            return await self._nemesis.inject(self._fault(each), self._seconds(each))
+        except asyncio.CancelledError:  # the report of an interrupted run needs its last fault
+            begun = self._nemesis.injected[earlier:]
+            self._outcome.steps += [(each.step, record) for record in begun if record.effect]
+            raise
 
     def _unspent_s(self, following: Timed) -> float:
         """Return the time that `following` and all later faults would have taken."""

@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from jepsen.chaos import interrupts
 from jepsen.chaos.nemesis import Nemesis
 from jepsen.chaos.progress import Progress
 from jepsen.programs.copies import Copy
@@ -27,18 +28,19 @@ _POLL_S: Final = 0.02
 
 @contextlib.contextmanager
 def control_plane(plan: Plan, cluster: Cluster, progress: Progress) -> Iterator[ControlPlane]:
-    """Run Kubernetes with the objects of --apply. Raises ControlPlaneError."""
+    """Run Kubernetes with the objects of --apply. Raises ControlPlaneError, Interrupted."""
     assert cluster.calls is not None
     if cluster.calls.own_user and not cluster.calls.own_user.recognisable:
         progress.say("On this system, other local users can read and change the run's Secrets.")
     progress.phase("starting Kubernetes")
     store = store_flags(cluster.calls.endpoints(APISERVER), cluster.tls)
     with ControlPlane(cluster, nodes=plan.nodes, request_faults=True, _store=store) as plane:
-        plane.start()
-        for sentence in plane._lacking() if plan.nodes else ():
-            progress.say(sentence)
-        progress.phase("applying the objects")
-        manifests.install(plane._api, plan.manifests)
+        with interrupts.raising():
+            plane.start()
+            for sentence in plane._lacking() if plan.nodes else ():
+                progress.say(sentence)
+            progress.phase("applying the objects")
+            manifests.install(plane._api, plan.manifests)
         yield plane
 
 

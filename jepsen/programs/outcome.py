@@ -37,6 +37,7 @@ class Outcome:
         hung: the culprit failed by not exiting.
         restarted: the exits after which a supervisor has started a copy again.
         unspent_s: the time of the faults that never came, because the program had exited.
+        interrupted: a signal has ended the trial, or a run without faults that it needed.
         untested: why the run says nothing about the program, as a clause.
         unfelt: the faults that were skipped, with what the program lacked.
         state: with --compare, the final state, unless the run has failed before.
@@ -55,6 +56,7 @@ class Outcome:
     hung: bool = False
     restarted: list[tuple[Copy, Exit]] = field(default_factory=list)
     unspent_s: float = 0.0
+    interrupted: bool = False
     untested: str = ""
     unfelt: dict[str, str] = field(default_factory=dict)
     left_out: dict[str, str] = field(default_factory=dict)
@@ -99,8 +101,13 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     if outcome.untested:
         unknown = replace(judged, validity=Validity.UNKNOWN, doubt=None)
         return unknown, f"Unknown: {outcome.untested}."
-    if judged.validity is Validity.INVALID:
+    is_proven = bool(outcome.differences or outcome.found) or not judged.needs_control
+    if judged.validity is Validity.INVALID and (is_proven or not outcome.interrupted):
         return judged, f"Invalid: {judged.reason}."
+    if outcome.interrupted:
+        unknown = replace(judged, validity=Validity.UNKNOWN, doubt=None)
+        so_far = f"{count(outcome.call_count, 'call')} and {count(len(outcome.hits), 'fault')}"
+        return unknown, f"Unknown: the run was interrupted after {so_far}, without a result."
     why = _unproven(outcome, named, judged) or _closing_fault_missed(plan, outcome)
     if absent := _absence(plan, outcome, judged):
         why = f"{absent.fact}, and {why}" if why else f"{absent.fact}; {absent.advice}"

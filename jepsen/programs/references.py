@@ -47,10 +47,15 @@ class Comparison:
                 plan = replace(plan, seconds=self._seconds(plan), owed=())
             progress.say("the run with faults")
             outcome = self._run(plan, progress, Goal(expected, self._work_s))
+        except _Unusable as unusable:
+            return unusable.outcome
+        try:
             if outcome.state is not None:
                 self._compare(outcome, outcome.state, progress)
         except _Unusable as unusable:
-            return unusable.outcome
+            if not unusable.outcome.interrupted:
+                return unusable.outcome
+            outcome.interrupted = True
         return outcome
 
     def _seconds(self, plan: Plan) -> float:
@@ -88,7 +93,7 @@ class Comparison:
         size = 1 if plan.kubernetes else plan.size  # one member is faster, and looks the same
         plan = replace(plan, steps=(), faults=(), check="", size=size, directory=directory)
         outcome = self._run(plan, progress, goal)
-        if outcome.state is None or outcome.untested or outcome.culprit:
+        if outcome.state is None or outcome.untested or outcome.culprit or outcome.interrupted:
             outcome.notes.append(f"This was a run without faults; its logs are in {directory}.")
             raise _Unusable(outcome)
         self._work_s = max(self._work_s, outcome.work_s)

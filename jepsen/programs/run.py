@@ -8,6 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from jepsen.chaos import interrupts
 from jepsen.chaos.nemesis import Nemesis
 from jepsen.chaos.progress import Progress
 from jepsen.chaos.recorder import Recorder as History
@@ -128,14 +129,22 @@ class Run:
         """Run the program while `phases` lasts. Processes start at its first await."""
         outcome = self.outcome
         tasks = list[asyncio.Task[None]]()
-        try:
+
+        async def work() -> None:
             await self._set_up()
             jobs = [self._run_copy(copy) for copy in self.copies]
             jobs += [self._run_load(self.load)] if self.load else []
             jobs.append(sample_forever(self.cluster, self._history))
             jobs.append(store_events.follow(self.cluster, self.now, self._on_change))
-            tasks += map(asyncio.create_task, jobs)
+            tasks.extend(map(asyncio.create_task, jobs))
             await phases()
+
+        try:
+            await interrupts.cancelling(work())
+        except interrupts.Interrupted:
+            outcome.interrupted = True
+            self.progress.fault("")
+            self.over.set()  # it ends the waits of a fault's thread
         except Untested as untested:
             outcome.untested = outcome.untested or str(untested)
         finally:
@@ -150,7 +159,8 @@ class Run:
             recording = self.incidents.failed or self.recording()
             await asyncio.gather(*(copy.stop() for copy in outcome.processes))
         for result in results:
-            if isinstance(result, Exception):
+            # The signal may have reached the processes' supervisors too.
+            if isinstance(result, Exception) and not outcome.interrupted:
                 raise result
         last_words = {copy.name: list(copy.output) for copy in outcome.processes}
         processes = [replace(p, output=last_words.get(p.name, ())) for p in recording.processes]
@@ -223,6 +233,9 @@ class Run:
                 await deployment.before_start(copy)
             while True:
                 code = await copy.run()
+                if interrupts.received():  # the signal may have reached the program too
+                    copy.exits[-1] = replace(copy.exits[-1], failed=False)
+                    return
                 (request_faults.proxy(self.plane) if self.plane else self._proxy).forget(copy.name)
                 if self.restarts.follows(copy, code):
                     # Faults may hit a restarting copy, unless --ready or --supervised delays them.

@@ -20,6 +20,8 @@ from kvstore.system import libc, process_table
 
 GRACE_S: Final = 5.0
 """Time between SIGTERM and SIGKILL."""
+HURRY: Final = signal.SIGUSR1
+"""This signal to the supervisor ends that time early."""
 _POLL_S: Final = 0.05
 
 
@@ -84,10 +86,12 @@ def _reply(line: str) -> None:
 
 def main(command: Sequence[str]) -> None:
     signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+    signal.signal(HURRY, lambda *_: None)  # dying now would leave the command behind
     try:
         tree = _ProcessTree(command)
     except OSError as error:
         return _reply(f"error {error.strerror}")
+    signal.signal(HURRY, lambda *_: tree.signal(signal.SIGKILL))
     try:
         with contextlib.suppress(OSError):
             while number := os.read(0, 1):

@@ -13,6 +13,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
+from jepsen.chaos.interrupts import Interrupted
 from jepsen.chaos.nemesis import start_cluster
 from jepsen.chaos.progress import Progress
 from jepsen.programs import ending
@@ -42,6 +43,8 @@ def run(
         return _run(
             plan, progress, phases or (sweep if plan.sweeps else partial(_phases, goal=goal))
         )
+    except Interrupted:  # before the program has started
+        return Outcome(plan.catalogue, interrupted=True)
     finally:
         for data in plan.directory.glob("members/*/"):  # 65 MB each; the logs stay
             shutil.rmtree(data, ignore_errors=True)

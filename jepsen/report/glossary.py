@@ -6,6 +6,7 @@ from typing import Final
 from jepsen.chaos.faults import ALL_FAULTS
 
 CHECKS: Final = {
+    "run": "the run came to its end, and its history was checked",
     "episodes": "at rest, every answer was right, and no fault changed what a client can read",
     "recovery": "every member served again after each fault",
     "clients": "the clients could handle every answer",
