@@ -150,7 +150,9 @@ def add(parser: argparse.ArgumentParser) -> None:
         " If NAME is root, its clients log in as app, so that permissions apply to them",
     )
     parser.add_argument(
-        "--out", type=Path, help="directory for history, logs and report (default: a new one)"
+        "--out",
+        type=Path,
+        help="directory for history, logs, report and JUnit file (default: a new one)",
     )
 
 

@@ -62,7 +62,7 @@ Without a COMMAND, run a server test: built-in workloads check the server's
 guarantees.
 
 Exit codes: 0 valid (passed), 1 invalid (failed), 2 bad options or failure to
-start, 3 unknown (inconclusive).""",
+start, 3 unknown (inconclusive), 130 or 143 interrupted by SIGINT or SIGTERM.""",
         epilog=f"without a command, {TERMS}\nworkloads:\n{_described(ALL_WORKLOADS)}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )

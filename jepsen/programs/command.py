@@ -24,7 +24,6 @@ from jepsen.programs.options import TIMEOUT_S
 from jepsen.programs.outcome import Outcome, judge
 from jepsen.programs.output import last_lines
 from jepsen.programs.plan import Plan
-from jepsen.programs.processes import CHECK
 from jepsen.programs.references import Comparison
 from jepsen.report import html, junit
 from kvstore.testing.checks import patience
@@ -191,7 +190,7 @@ def _shrink(
 
 def _failure_kind(outcome: Outcome) -> tuple[bool, ...]:
     """Tell an exit, a hang and a failed check apart."""
-    return () if outcome.culprit is None else (outcome.culprit.name == CHECK, outcome.hung)
+    return () if outcome.culprit is None else (outcome.has_failed_check, outcome.hung > 0)
 
 
 def _problem(verdict: Verdict) -> str:
@@ -279,7 +278,8 @@ def _summary(run: ProgramRun, outcome: Outcome, report: Path) -> str:
     lines = [""]
     if (copy := outcome.culprit) and copy.output:
         lines.append(f"last lines of {copy.log}:")
-        last = last_lines(copy.output, LAST_LINES)
+        output = copy.last_output() if outcome.has_failed_check else copy.output
+        last = last_lines(output, LAST_LINES)
         lines += [*(f"  {printable(line, 300)}" for line in last), ""]
     if run.coverage:
         lines += [*coverage.lines(run.coverage), ""]

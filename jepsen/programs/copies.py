@@ -15,6 +15,7 @@ from typing import Final, cast
 from jepsen.chaos import interrupts
 from jepsen.programs import supervisor
 from jepsen.programs.output import Panics
+from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Exit, Line
 
 MAX_LINES: Final = 100_000
@@ -31,6 +32,8 @@ _LINES_AT_ONCE: Final = 2000
 """Most lines kept from one pipe read, so that a flood of output cannot delay the faults."""
 HURRIED_GRACE_S: Final = 1.0
 """Time between SIGTERM and SIGKILL after an interrupt, since CI soon kills the whole job."""
+OUTPUT_LAG_NS: Final = NS_PER_S // 4
+"""How long after a process's exit its last output may still arrive."""
 _DRAIN_S: Final = 1.0
 _POLL_S: Final = 0.1
 _SUPERVISOR: Final = (sys.executable, "-P", "-m", "jepsen.programs.supervisor")
@@ -47,6 +50,7 @@ class Copy:
         lines: the number of output lines, including the lines that `output` has dropped.
         panics: the recovered Go panics in the output.
         crashed: a fault has killed its present or last start.
+        kills: the times of the exits that a fault has caused.
         pid: the pid of the command's supervisor, or 0.
     """
 
@@ -62,6 +66,7 @@ class Copy:
         self.log = log
         self.output: deque[Line] = deque(maxlen=MAX_LINES)
         self.exits: list[Exit] = []
+        self.kills: list[int] = []
         self.panics = Panics()
         self.lines = self.logged_bytes = self.pid = 0
         self.running = self.crashed = False
@@ -108,6 +113,8 @@ class Copy:
         self.crashed &= code in (-signal.SIGKILL, 128 + signal.SIGKILL)
         text = "was killed by kill-copy" if self.crashed else _ending(code)
         self.exits.append(Exit(self._now(), text, failed=code != 0 and not self.crashed))
+        if self.crashed:
+            self.kills.append(self.exits[-1].time)
         return code
 
     def signal(self, number: signal.Signals) -> None:
@@ -131,6 +138,12 @@ class Copy:
             await self._pipes.close()
             self._pipes = None
             self.pid = 0
+
+    def last_output(self) -> Sequence[Line]:
+        """Return the output of the last start that ran to its end, or all if that has none."""
+        began = self.exits[-2].time + OUTPUT_LAG_NS if self.exits[1:] else 0
+        ended = self.exits[-1].time + OUTPUT_LAG_NS if self.exits else 0
+        return [line for line in self.output if began < line.time <= ended] or self.output
 
     def not_found(self) -> list[bytes]:
         """Return the commands that the shell reported as not found in the latest output."""

@@ -19,7 +19,7 @@ _STABLE_POLL_S: Final = 0.2
 
 
 async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False) -> None:
-    """Fail a program that hangs. Raises Untested if it does so without faults."""
+    """Fail a program that hangs; `Control` may clear it. Raises Untested in a reference."""
     run.progress.phase("waiting for the program to exit", seconds)
     await run.wait(seconds)
     if not run.over.is_set() and is_reference:
@@ -31,9 +31,7 @@ async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False
         copy = next((copy for copy in run.copies if copy.running), run.copies[0])
         copy.exits.append(Exit(run.now(), f"still ran {seconds:.0f} s after healing", True))
         run.fail(copy)
-        run.outcome.hung = True
-        service = "" if run.plan.compare else " For a service, pass --strict or --check."
-        run.outcome.notes.append(f"If it needs more time, raise --timeout.{service}")
+        run.outcome.hung = run.running
 
 
 async def probe(run: Run) -> None:

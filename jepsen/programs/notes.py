@@ -7,7 +7,8 @@ from typing import Final
 
 from jepsen.programs import ports
 from jepsen.programs.compare.expected import How
-from jepsen.programs.copies import LOG_BYTES
+from jepsen.programs.copies import LOG_BYTES, OUTPUT_LAG_NS
+from jepsen.programs.doubts import evidence
 from jepsen.programs.outcome import Outcome
 from jepsen.programs.output import last_words
 from jepsen.programs.plan import Plan
@@ -16,12 +17,13 @@ from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.records import NS_PER_S, Validity
 from kvstore.testing.recording.run import Recording, Role
-from kvstore.text.words import count, printable
+from kvstore.text.words import count, printable, without_ansi
 
+KILL: Final = "kill-copy"
 MAX_RESTARTS: Final = 5
 MAX_FAILING_KINDS: Final = 3
-_OUTPUT_NS: Final = NS_PER_S // 4
-"""How long after a process's exit its last output may still arrive."""
+MAX_CHECK_LINES: Final = 200
+"""How many of a failed check's last lines are searched for keys and values."""
 
 
 def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
@@ -30,7 +32,17 @@ def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
     doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
     if "two-leaders" not in plan.allowed:
         doubts += _election(outcome.recording)
-    return [*verdict.notes, *doubts, *_advice(plan, outcome, verdict), *general]
+    calls = _calls_in_doubt(outcome, verdict)
+    return [*calls, *verdict.notes, *doubts, *_advice(plan, outcome, verdict), *general]
+
+
+def _calls_in_doubt(outcome: Outcome, verdict: Verdict) -> list[str]:
+    """Return the evidence for a failure of --check, which sees only the final state."""
+    if not (outcome.culprit and outcome.has_failed_check and outcome.hits):
+        return []
+    last = list(outcome.culprit.last_output())[-MAX_CHECK_LINES:]
+    kills = {copy.name: copy.kills for copy in outcome.processes}
+    return evidence.lines(verdict.run, kills, "\n".join(without_ansi(line.text) for line in last))
 
 
 def _failing_requests(recording: Recording, verdict: Verdict) -> Iterator[str]:
@@ -97,6 +109,15 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
         remedy = "Let the load keep" if plan.load else "Pass --load with a command that keeps"
         remedy += " writing there"
         yield f"No watched key changed during the faults, so no event could be lost. {remedy}."
+    if verdict.validity is Validity.VALID and not any(copy.kills for copy in outcome.processes):
+        yield f"The program itself was never killed. To test a crash too, {_how_to_kill(plan)}."
+
+
+def _how_to_kill(plan: Plan) -> str:
+    if plan.steps is not None:
+        number = max((step.number for step in plan.steps), default=0) + 1
+        return f"add {KILL}@{number} to --steps"
+    return f"run it with only --faults {KILL}" if KILL in plan.faults else "pass --restartable"
 
 
 def _how_to_accept(plan: Plan, check: str) -> str:
@@ -104,9 +125,12 @@ def _how_to_accept(plan: Plan, check: str) -> str:
 
 
 def _advice_on_exit(plan: Plan, outcome: Outcome) -> Iterator[str]:
-    if outcome.hung or outcome.culprit is None or outcome.culprit.name not in plan.names:
+    if outcome.culprit is None or outcome.culprit.name not in plan.names:
         return
-    if not outcome.call_count and not plan.kubernetes:
+    if outcome.hung:
+        service = " For a service, replace --loop with --strict." if plan.loop else ""
+        yield f"If it needs more time, raise --timeout.{service}"
+    elif not outcome.call_count and not plan.kubernetes:
         yield f"To reach the cluster, {ports.advice(plan.ports, plan.size)}."
     elif plan.is_service and not plan.supervised and outcome.hits:
         yield "If it exits on purpose, for a supervisor to start it again, pass --supervised."
@@ -137,7 +161,7 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         if untried := [name for name in faults if name not in tried]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
     for copy, end in outcome.restarted[:MAX_RESTARTS]:
-        last = printable(last_words(copy.output, end.time + _OUTPUT_NS), 200)
+        last = printable(last_words(copy.output, end.time + OUTPUT_LAG_NS), 200)
         note = f"At {end.time / NS_PER_S:.1f} s, {copy.name} {end.text}, and was started again."
         if last:
             note += f" Its last line was: {last}"

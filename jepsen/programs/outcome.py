@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import Final
 
 from jepsen.chaos.faults import Fault
 from jepsen.programs import untested
@@ -18,9 +19,12 @@ from kvstore.testing.kinds import failing_writes
 from kvstore.testing.kinds.steps import Step
 from kvstore.testing.recording import records
 from kvstore.testing.recording.records import NS_PER_S, Validity
-from kvstore.testing.recording.run import Exit, Recording
+from kvstore.testing.recording.run import Exit, Recording, Role
 from kvstore.testing.report.coverage import Coverage, Result
 from kvstore.text.words import count
+
+MAX_LISTED: Final = 3
+"""Most faults that the verdict on a failed check lists. The calls in doubt say more."""
 
 
 class Untested(Exception):
@@ -34,7 +38,8 @@ class Outcome:
     Attributes:
         call_count: all calls of the program, including those that the recording has dropped.
         culprit: the process whose output explains the failure.
-        hung: the culprit failed by not exiting.
+        hung: the number of copies that have failed by not exiting.
+        is_service: the program did not exit, and does not do so without faults either.
         restarted: the exits after which a supervisor has started a copy again.
         unspent_s: the time of the faults that never came, because the program had exited.
         interrupted: a signal has ended the trial, or a run without faults that it needed.
@@ -53,7 +58,8 @@ class Outcome:
     steps: list[tuple[Step, records.Fault]] = field(default_factory=list)
     call_count: int = 0
     culprit: Copy | None = None
-    hung: bool = False
+    hung: int = 0
+    is_service: bool = False
     restarted: list[tuple[Copy, Exit]] = field(default_factory=list)
     unspent_s: float = 0.0
     interrupted: bool = False
@@ -74,6 +80,12 @@ class Outcome:
     def hits(self) -> list[tuple[Step, records.Fault]]:
         """The faults that had an effect."""
         return [(step, fault) for step, fault in self.steps if fault.effect]
+
+    @property
+    def has_failed_check(self) -> bool:
+        """Whether the command of --check has failed."""
+        failed = (p for p in self.recording.processes if any(end.failed for end in p.exits))
+        return self.culprit is not None and any(each.role is Role.CHECK for each in failed)
 
     @property
     def missed(self) -> list[str]:
@@ -103,6 +115,9 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         return unknown, f"Unknown: {outcome.untested}."
     is_proven = bool(outcome.differences or outcome.found) or not judged.needs_control
     if judged.validity is Validity.INVALID and (is_proven or not outcome.interrupted):
+        if outcome.has_failed_check and len(judged.touching) > MAX_LISTED:
+            faults = count(len(judged.touching), "fault")
+            return judged, f"Invalid: {judged.failure}, after {faults} had touched the program."
         return judged, f"Invalid: {judged.reason}."
     if outcome.interrupted:
         unknown = replace(judged, validity=Validity.UNKNOWN, doubt=None)
@@ -111,6 +126,8 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     why = _unproven(outcome, named, judged) or _closing_fault_missed(plan, outcome)
     if absent := _absence(plan, outcome, judged):
         why = f"{absent.fact}, and {why}" if why else f"{absent.fact}; {absent.advice}"
+    if not why and outcome.is_service:
+        why = untested.service_idle(judged)
     if not why and plan.strict and plan.load and not plan.compare:
         why = untested.load_missed(judged.run)
     if why:
@@ -124,14 +141,17 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         reached = f"{table.count(Result.PASSED)} of {count(table.count(*Result), 'fault')}"
         return judged, f"Valid: the program passed, and {reached} on its writes were reached."
     calls = count(outcome.call_count, "call")
-    return judged, f"Valid: the program passed, with {calls} under {tried}."
+    role = " as a service" if outcome.is_service else ""
+    return judged, f"Valid: the program passed{role}, with {calls} under {tried}."
 
 
 def _absence(plan: Plan, outcome: Outcome, judged: Verdict) -> absence.Absence | None:
     if plan.compare:  # the same state proves that the program has done its work
         return None
     unspent_ns = round(outcome.unspent_s * NS_PER_S)
-    return absence.find(judged.run, unspent_ns=unspent_ns, is_service=plan.is_service)
+    return absence.find(
+        judged.run, unspent_ns=unspent_ns, is_service=plan.is_service or outcome.is_service
+    )
 
 
 def _with_differences(plan: Plan, judged: Verdict, outcome: Outcome) -> Verdict:

@@ -38,6 +38,7 @@ from kvstore.text.words import printable
 
 RESTART_S: Final = 0.3
 """Time until a copy starts again after a fault."""
+STOPPED: Final = "was stopped"
 _POLL_S: Final = 0.02
 
 
@@ -155,7 +156,7 @@ class Run:
             results = await asyncio.gather(*tasks, return_exceptions=True)
             for copy in running:
                 if copy is not outcome.culprit or outcome.untested:
-                    copy.exits.append(Exit(self.now(), "was stopped"))
+                    copy.exits.append(Exit(self.now(), STOPPED))
             recording = self.incidents.failed or self.recording()
             await asyncio.gather(*(copy.stop() for copy in outcome.processes))
         for result in results:

@@ -8,6 +8,7 @@ from kvstore.client import prefix_end
 from kvstore.testing.checks.absence import PROBES
 from kvstore.testing.checks.run import Run
 from kvstore.testing.checks.spans import NEVER, Use, Uses
+from kvstore.testing.checks.verdict import Verdict
 from kvstore.testing.faults.calls import SCRATCH_KEY
 from kvstore.testing.recording.calls import OK, OPEN, READS, VERBS, Action, Call, Span
 from kvstore.testing.recording.run import Recording, Role
@@ -49,6 +50,28 @@ def load_missed(run: Run) -> str:
         f"the load changed no key that it reads or watches: {example} changed, and the program"
         f" reads {reads}; correct --load, or leave it out"
     )
+
+
+def service_idle(verdict: Verdict) -> str:
+    """Return a clause unless a program that never exits was back at work after healing."""
+    recording = verdict.run.recording
+    healing = recording.healing or 0
+
+    def is_at_work(call: Call) -> bool:
+        if call.method == "LeaseKeepAlive":
+            return any(each.ttl and each.time > healing for each in call.renewals)
+        if call.watches:
+            return any(watch.first and watch.end > healing for watch in call.watches)
+        return call.method not in PROBES and call.end > healing and _has_succeeded(call)
+
+    if not any(map(is_at_work, _calls(recording))):
+        return (
+            "it neither exited nor made a successful call after healing; see whether it hangs, or"
+            " if it calls rarely, raise --timeout"
+        )
+    if verdict.awaits_recovery:
+        return "it had yet to recover from the last fault; raise --timeout, or pass --strict"
+    return ""
 
 
 def _calls(recording: Recording) -> list[Call]:

@@ -119,7 +119,8 @@ def test_a_script_that_the_system_refuses_is_named(tmp_path):
         ("--pause-seconds=2 --loop", "etcdctl get a; sleep 4", 3, "no fault touched it"),
         (ONE_LONG_PAUSE, "etcdctl --dial-timeout=60s get a", 0, "calls under 1 fault"),
         ("--pause-seconds=300", "etcdctl get a; kill -SEGV $$", 1, "killed by signal 11"),
-        ("--timeout=8", "etcdctl get a; trap '' TERM; sleep 600", 1, "still ran 8 s after"),
+        ("--timeout=8", "etcdctl get a; trap '' TERM; sleep 600", 3, "even without faults"),
+        ("--timeout=8 --loop", "etcdctl get a; sleep 600", 1, "still ran 8 s after"),
     ],
 )
 def test_each_end_is_explained_and_leaves_no_process(tmp_path, options, script, code, said):

@@ -24,8 +24,10 @@ not warn, because the value may be a job's result.
 The check ignores the keys of a process that has stepped down as leader. It also ignores a
 ZooKeeper-style directory marker, such as `/services` above the leased key `/services/a`.
 
-When a renewal shows that the lease has ended, grant a new lease and write the key again. Retry both
-steps until they succeed. In kvstore's client, `register` does this for keys other than locks.
+If the key is a registration, grant a new lease when the old one ends, and write the key again.
+Retry both steps until they succeed, as `register` does in kvstore's client. If the key is a lock or
+a claim on a job, do not just write it again, because another process may own it by now. Stop that
+work, and go back to acquiring the lock or claiming a job.
 """
 
 from bisect import bisect_left, bisect_right

@@ -222,25 +222,23 @@ def test_a_member_that_ends_under_a_fault_that_does_not_end_it_is_a_finding(
 
 
 def _interrupted(process: subprocess.Popen[str], text: str) -> str:
-    """Press Ctrl-C when a line with this text comes; return the last line that was said."""
+    """Press Ctrl-C when a line with this text comes; return the remaining output."""
     assert process.stdout is not None
     try:
         while text not in process.stdout.readline():
             assert process.poll() is None
         process.send_signal(signal.SIGINT)
-        _, said = process.communicate(timeout=DEADLINE_S)
+        output, said = process.communicate(timeout=DEADLINE_S)
     finally:
         process.kill()
     assert process.returncode == 128 + signal.SIGINT
     assert "Traceback" not in said
-    return said.strip().splitlines()[-1]
+    return output + said
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", ["compact", "slow-disk"])
-def test_an_interrupted_run_ends_in_a_line_and_leaves_its_history(
-    fault: str, tmp_path: Path
-) -> None:
+def test_an_interrupted_run_leaves_its_history(fault: str, tmp_path: Path) -> None:
     command = [sys.executable, "-m", "jepsen", "chaos", "--size=1"]
     command += ["--workloads=register,watch,kube"]
     times = ("--pause-seconds=0.2", "--fault-seconds=100")
@@ -268,8 +266,8 @@ def test_a_run_interrupted_at_its_start_names_no_history_that_is_not_there(tmp_p
         text=True,
     ) as process:
         said = _interrupted(process, "seed")
-    assert said.startswith("interrupted")
-    assert (str(written) in said) == written.exists()
+    assert "interrupted" in said
+    assert ("judge again" in said) == written.exists()
 
 
 @pytest.mark.long
