@@ -24,6 +24,7 @@ class Interrupted(KeyboardInterrupt):
 class _State:
     received: signal.Signals | None = None
     reactions: list[Callable[[], object]] = field(default_factory=list)
+    postponed: contextlib.ExitStack = field(default_factory=contextlib.ExitStack)
 
 
 _STATE: Final = _State()
@@ -49,6 +50,23 @@ def handling() -> Iterator[None]:
             yield
     finally:
         _STATE.received = None
+
+
+@contextlib.contextmanager
+def postponable() -> Iterator[contextlib.ExitStack]:
+    """Yield a stack that closes with the block, or after a signal only in `clean_up`.
+
+    A cluster must wait for the thread of its last fault, and CI may not wait that long.
+    """
+    with contextlib.ExitStack() as stack:
+        yield stack
+        if received():
+            _STATE.postponed.enter_context(stack.pop_all())
+
+
+def clean_up() -> None:
+    """Close the postponed stacks. Call it once the results are written."""
+    _STATE.postponed.close()
 
 
 @contextlib.contextmanager

@@ -1,6 +1,7 @@
 """``python -m jepsen chaos`` (also ``kvstore chaos``): inject faults into real processes."""
 
 import argparse
+import contextlib
 import secrets
 import shutil
 import sys
@@ -50,7 +51,12 @@ def _execute(
             program_command.require_programs(command, **shell)
         server = _server(options)
         invocation = Invocation(words, options, server, _directory(options.out), command or ())
-        validity = (program_command if command else server_command).execute(invocation)
+        try:
+            validity = (program_command if command else server_command).execute(invocation)
+        finally:
+            with contextlib.suppress(OSError):  # the signal may have ended the pipe's reader
+                sys.stdout.flush()
+            interrupts.clean_up()
         if validity is Validity.VALID and options.out is None:
             _delete_members_data(invocation.directory)
         return EXIT_CODES[validity]

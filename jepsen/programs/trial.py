@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from functools import partial
 from typing import Final
 
-from jepsen.chaos.interrupts import Interrupted
+from jepsen.chaos import interrupts
 from jepsen.chaos.nemesis import start_cluster
 from jepsen.chaos.progress import Progress
 from jepsen.programs import ending
@@ -39,36 +39,37 @@ def run(
 
     `phases` replaces the usual phases. Raises NotStarted, CannotStart, ControlPlaneError.
     """
-    try:
-        return _run(
-            plan, progress, phases or (sweep if plan.sweeps else partial(_phases, goal=goal))
-        )
-    except Interrupted:  # before the program has started
-        return Outcome(plan.catalogue, interrupted=True)
-    finally:
-        for data in plan.directory.glob("members/*/"):  # 65 MB each; the logs stay
-            shutil.rmtree(data, ignore_errors=True)
+    phases = phases or (sweep if plan.sweeps else partial(_phases, goal=goal))
+    if not interrupts.received():
+        with contextlib.suppress(interrupts.Interrupted), interrupts.postponable() as stack:
+            stack.callback(_delete_data, plan)
+            try:
+                return _run(plan, progress, phases, stack)
+            except CannotStart, ControlPlaneError:
+                stack.close()  # with the error, the cluster would print its logs
+                raise
+    return Outcome(plan.catalogue, interrupted=True)  # before the program has started
 
 
-def _run(plan: Plan, progress: Progress, phases: _Phases) -> Outcome:
+def _delete_data(plan: Plan) -> None:
+    for data in plan.directory.glob("members/*/"):  # 65 MB each; the logs stay
+        shutil.rmtree(data, ignore_errors=True)
+
+
+def _run(plan: Plan, progress: Progress, phases: _Phases, stack: contextlib.ExitStack) -> Outcome:
     if plan.kubernetes:
         require(APISERVER)
     progress.phase("starting the cluster")
     names = [*plan.faults, *(step.name for step in plan.steps or ())]
     kinds = [plan.catalogue[name] for name in dict.fromkeys(names)]
     options = plan.cluster_options()
-    with start_cluster(plan.size, plan.directory / "members", kinds, **options) as cluster:
-        # Set root's password in case the program enables authentication. It is unused until then.
-        cluster.root_password = cluster.root_password or ROOT
-        try:
-            with contextlib.ExitStack() as stack:
-                plane = None
-                if plan.kubernetes:
-                    plane = stack.enter_context(control_plane(plan, cluster, progress))
-                return asyncio.run(_trial(Run(plan, cluster, progress, plane), phases))
-        except (CannotStart, ControlPlaneError) as error:
-            refusal = error  # raise after the `with`, or the cluster would print its logs
-    raise refusal
+    members = plan.directory / "members"
+    cluster = stack.enter_context(start_cluster(plan.size, members, kinds, **options))
+    # Set root's password in case the program enables authentication. It is unused until then.
+    cluster.root_password = cluster.root_password or ROOT
+    plane = stack.enter_context(control_plane(plan, cluster, progress)) if plan.kubernetes else None
+    runner = stack.enter_context(asyncio.Runner())
+    return runner.run(_trial(Run(plan, cluster, progress, plane), phases))
 
 
 async def _trial(run: Run, phases: _Phases) -> Outcome:

@@ -48,6 +48,17 @@ def test_a_signal_ends_only_a_wait_and_only_once():
     assert interrupts.received() is None
 
 
+def test_after_a_signal_the_cleanup_waits_for_the_results():
+    events = []
+    with interrupts.handling():
+        with interrupts.postponable() as stack:
+            stack.callback(events.append, "cleanup")
+            signal.raise_signal(signal.SIGTERM)
+        events.append("report")
+        interrupts.clean_up()
+    assert events == ["report", "cleanup"]
+
+
 @pytest.mark.long
 @pytest.mark.parametrize(
     ("cue", "options"),
