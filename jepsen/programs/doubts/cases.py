@@ -6,7 +6,7 @@ how often such facts mean harm.
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from typing import Final
@@ -21,7 +21,7 @@ from kvstore.testing.recording.run import Process, Reach, Role
 from kvstore.text.words import quoted
 
 _LOOK_AHEAD: Final = 200
-"""How many calls of a process are searched for what followed a call."""
+"""How many calls of a process are searched for what led to a call or followed it."""
 
 
 class Kind(Enum):
@@ -131,7 +131,7 @@ class _Finder:
 
         following = _first(self._writes, call.end, is_similar)
         is_repeat = following is not None and self._effects.of(following) == written
-        other = following and self._other_write(following, call.start)
+        other = self._other_write(following, call.start) if following else None
         is_settled = is_repeat and not other
         risk = Risk.HIGH if other and is_repeat else Risk.UNCLEAR
         if self._effects.was_applied(call):
@@ -149,16 +149,17 @@ class _Finder:
             kind = Kind.NOT_APPLIED
             text = f"a write of {self._who} failed, and did not take effect"
             risk = Risk.HIGH if self._is_missing(call) else risk
+        read = self._read_for(following, call.end) if following else None
         following = following or _first(self._calls, call.end, self._has_result)
-        return self._case(kind, risk, fault, text, [call], following, other=other)
+        return self._case(kind, risk, fault, text, [call], read, following, other=other)
 
     def _unread(self, call: Call, fault: Fault) -> Case | None:
         """Return a case if a process has written instead of repeating a failed read."""
         following = _first(self._calls, call.end, lambda c: c.only_reads or self._effects.of(c))
-        if following is None or following.only_reads or self._process.role is Role.LOAD:
+        is_load = self._process.role is Role.LOAD
+        if following is None or not self._effects.was_applied(following) or is_load:
             return None
-        keys = self._effects.of(following)
-        is_blind = any(read.span.covers(key) for read in call.operations() for key in keys)
+        is_blind = _reads_any(call, self._effects.of(following))
         text = f"a read of {self._who} failed, and its next request was a write"
         risk = Risk.HIGH if is_blind else Risk.UNCLEAR
         return self._case(Kind.UNREAD, risk, fault, text, [following], call)
@@ -217,8 +218,8 @@ class _Finder:
         text = f"{self._who} {what}, and then wrote"
         text += f" a key that {other.writer} had changed meanwhile" if other else ""
         risk = Risk.HIGH if other else Risk.UNCLEAR if lost else Risk.LOW
-        before = self._calls[: _index(self._calls, write.start)][-1:]
-        yield self._case(Kind.OUTDATED, risk, fault, text, [write], *before, other=other)
+        read = self._read_for(write, 0)
+        yield self._case(Kind.OUTDATED, risk, fault, text, [write], read, other=other)
 
     def _case(
         self,
@@ -227,11 +228,10 @@ class _Finder:
         fault: Fault,
         text: str,
         suspects: Sequence[Call],
-        own: Call | None = None,
-        *,
+        *own: Call | None,
         other: Version | None = None,
     ) -> Case:
-        context = [(self.name, own)] if own else []
+        context = [(self.name, call) for call in own if call]
         context += [(other.writer, other.call)] if other and other.call else []
         return Case(
             kind=kind,
@@ -245,6 +245,13 @@ class _Finder:
 
     def _has_result(self, call: Call) -> bool:
         return call.code != OPEN and (call.answered or self._effects.was_applied(call))
+
+    def _read_for(self, write: Call, since: int) -> Call | None:
+        """Return the last successful read of a write's keys between a time and that write."""
+        end = _index(self._calls, write.start)
+        earlier = self._calls[max(_index(self._calls, since), end - _LOOK_AHEAD) : end]
+        reads = (call for call in reversed(earlier) if call.only_reads and call.answered)
+        return next((read for read in reads if _reads_any(read, self._effects.of(write))), None)
 
     def _is_missing(self, call: Call) -> bool:
         """Return whether a key that a call should have written has not changed since."""
@@ -269,6 +276,10 @@ class _Finder:
     def _last_on_process(self, time: int) -> Fault | None:
         faults = reversed(self._run.recording.faults)
         return next((f for f in faults if f.start <= time and self._is_on_process(f)), None)
+
+
+def _reads_any(call: Call, keys: Collection[bytes]) -> bool:
+    return any(read.span.covers(key) for read in call.operations() for key in keys)
 
 
 def _index(calls: Sequence[Call], time: int) -> int:

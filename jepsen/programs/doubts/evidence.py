@@ -5,8 +5,9 @@ read its keys. A number in the output can match by chance, so other kinds of cas
 """
 
 import re
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import chain
 from typing import Final
 
 from jepsen.programs.doubts import cases
@@ -17,7 +18,7 @@ from kvstore.testing.recording.calls import Call
 from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.recording.run import Role
 from kvstore.testing.report import sentences
-from kvstore.text.words import printable, quoted
+from kvstore.text.words import count, printable, quoted
 
 MAX_CASES: Final = 4
 _NEAREST: Final = 2
@@ -36,17 +37,21 @@ def lines(run: Run, kills: Mapping[str, Sequence[int]], output: str) -> list[str
         return ["No fault left a read or write in doubt. The report shows lost watches and leases."]
     evidence = _Evidence(run, output)
     chosen = _choose(sorted(found, key=evidence.nearness, reverse=True), evidence)
-    share = f" ({len(chosen)} of {len(found):,} cases)" if len(chosen) < len(found) else ""
-    title = f"Calls that faults left in doubt{share}, the likeliest cause first:"
-    return [title, *(line for case in chosen for line in evidence.describe(case))]
+    title = "Calls that faults left in doubt, with the times at which they ended. Likeliest first:"
+    others = Counter(case.kind for case in found) - Counter(case.kind for case in chosen)
+    described = (evidence.describe(case, others.pop(case.kind, 0)) for case in chosen)
+    return [title, *chain.from_iterable(described)]
 
 
 def _choose(ranked: Sequence[Case], evidence: _Evidence) -> list[Case]:
     ranked = [c for c in ranked if c.risk > Risk.LOW or evidence.mention(c)] or ranked
-    chosen = list(ranked[:_NEAREST])
-    for case in ranked[_NEAREST:]:
-        if len(chosen) < MAX_CASES and all(case.kind is not each.kind for each in chosen):
+    chosen: list[Case] = []
+    shown: set[Call] = set()
+    for case in ranked:
+        has_place = len(chosen) < _NEAREST or all(case.kind is not each.kind for each in chosen)
+        if has_place and len(chosen) < MAX_CASES and shown.isdisjoint(case.suspects):
             chosen.append(case)
+            shown.update(case.suspects, (call for _, call in case.context))
     return chosen
 
 
@@ -75,11 +80,15 @@ class _Evidence:
         is_risky = case.risk > Risk.LOW
         return len(self.mention(case)), is_risky, is_read, case.risk, -case.suspects[0].start
 
-    def describe(self, case: Case) -> Iterator[str]:
-        yield f"- {causes.name(case.fault)}: {case.text}."
+    def describe(self, case: Case, others: int) -> Iterator[str]:
+        """Yield a case's lines. `others` cases of its kind are not shown."""
+        more = (
+            f" {count(others, 'other case is', 'other cases are')} of this kind." if others else ""
+        )
+        yield f"- {causes.name(case.fault)}: {case.text}.{more}"
         calls = [*((case.who, call) for call in case.suspects), *case.context]
-        for who, call in sorted(calls, key=lambda each: each[1].start):
-            yield f"  {call.start / NS_PER_S:7.2f} s  {who}: {self._call(call)}"
+        for who, call in sorted(calls, key=lambda each: each[1].end):
+            yield f"  {call.end / NS_PER_S:7.2f} s  {who}: {self._call(call)}"
         ends = [self._end_of(key) for key in list(self._written(case))[-_MAX_KEYS:]]
         word = self.mention(case)
         mention = f" The check's output mentions {quoted(word.encode())}." if word else ""
