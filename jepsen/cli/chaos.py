@@ -1,7 +1,7 @@
 """``python -m jepsen chaos`` (also ``kvstore chaos``): inject faults into real processes."""
 
 import argparse
-import contextlib
+import os
 import secrets
 import shutil
 import sys
@@ -33,11 +33,23 @@ def main(arguments: Sequence[str]) -> int:
     if options.seed is None:
         options.seed = secrets.randbelow(1_000_000_000)
     with interrupts.handling():
-        code = _execute(words, options, command)
-        if number := interrupts.received():
+        try:
+            code = _execute(words, options, command)
+            if not interrupts.received():
+                return code
             sys.stderr.write("interrupted; all processes have ended\n")
-            return EXIT_BY_SIGNAL + number
-        return code
+        except BrokenPipeError:  # Ctrl-C also ends a reader such as tee
+            if not interrupts.received():
+                raise
+            _discard_output()
+        return EXIT_BY_SIGNAL + (interrupts.received() or 0)
+
+
+def _discard_output() -> None:
+    """Keep Python from failing at its exit, when it flushes into the closed pipe again."""
+    with open(os.devnull, "wb") as null:
+        for stream in (sys.stdout, sys.stderr):
+            os.dup2(null.fileno(), stream.fileno())
 
 
 def _execute(
@@ -53,9 +65,8 @@ def _execute(
         invocation = Invocation(words, options, server, _directory(options.out), command or ())
         try:
             validity = (program_command if command else server_command).execute(invocation)
+            sys.stdout.flush()
         finally:
-            with contextlib.suppress(OSError):  # the signal may have ended the pipe's reader
-                sys.stdout.flush()
             interrupts.clean_up()
         if validity is Validity.VALID and options.out is None:
             _delete_members_data(invocation.directory)

@@ -88,6 +88,16 @@ def test_the_calls_and_the_fault_in_force_are_kept_without_the_password(tmp_path
 
 
 @pytest.mark.long
+def test_the_results_are_kept_if_the_signal_has_ended_the_reader_of_the_output(tmp_path):
+    with start(tmp_path, *SMALL, *SERVICE) as process:
+        assert any("injecting faults" in line for line in process.stdout)
+        process.stdout.close()
+        process.terminate()
+        assert process.wait(HANG_S) == 128 + signal.SIGTERM
+    assert (tmp_path / "report.html").exists()
+
+
+@pytest.mark.long
 def test_a_failure_outlasts_an_interrupt_of_its_shrinking(tmp_path):
     script = "while ! etcdctl alarm list | grep NOSPACE; do sleep 0.1; done; exit 1"
     options = ["--size=1", "--faults=nospace", "--shrink", "--", "sh", "-c", script]
