@@ -52,3 +52,4 @@ def test_a_program_that_exits_gets_no_second_run(tmp_path):
     )
     assert (code, (tmp_path / "control").exists()) == (0, False), output
     assert "never killed. To test a crash too, pass --restartable." in output
+    assert 'tests="1" failures="0" errors="0"' in (tmp_path / "report.junit.xml").read_text()
