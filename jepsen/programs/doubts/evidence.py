@@ -71,14 +71,18 @@ class _Evidence:
 
     def mention(self, case: Case) -> str:
         """Return the longest rare word that a case shares with the check's output, or ""."""
-        shared = (self._rare & _words_of(*each) for each in self._written(case).items())
-        return max(sorted(set[str]().union(*shared)), key=len, default="")
+        return max(sorted(self._shared(case)), key=len, default="")
+
+    def _shared(self, case: Case) -> set[str]:
+        written = self._written(case).items()
+        return set[str]().union(*(self._rare & _words_of(*each) for each in written))
 
     def nearness(self, case: Case) -> tuple[int, ...]:
         """Return a sort key. Of equal cases the earliest wins, as later ones may follow from it."""
         is_read = any(span.covers(key) for key in self._written(case) for span in self._read)
         is_risky = case.risk > Risk.LOW
-        return len(self.mention(case)), is_risky, is_read, case.risk, -case.suspects[0].start
+        mentioned = (len(self.mention(case)), len(self._shared(case)))
+        return *mentioned, is_risky, is_read, case.risk, -case.suspects[0].start
 
     def describe(self, case: Case, others: int) -> Iterator[str]:
         """Yield a case's lines. `others` cases of its kind are not shown."""
@@ -87,9 +91,13 @@ class _Evidence:
         )
         yield f"- {causes.name(case.fault)}: {case.text}.{more}"
         calls = [*((case.who, call) for call in case.suspects), *case.context]
-        for who, call in sorted(calls, key=lambda each: each[1].end):
+        keys = list(self._written(case))[-_MAX_KEYS:]
+        # The check has seen the last write of each key, which may be a late retry.
+        last = (versions[-1] for versions in map(self._versions.get, keys) if versions)
+        calls += [(version.writer, version.call) for version in last if version.call]
+        for who, call in sorted(dict.fromkeys(calls), key=lambda each: each[1].end):
             yield f"  {call.end / NS_PER_S:7.2f} s  {who}: {self._call(call)}"
-        ends = [self._end_of(key) for key in list(self._written(case))[-_MAX_KEYS:]]
+        ends = map(self._end_of, keys)
         word = self.mention(case)
         mention = f" The check's output mentions {quoted(word.encode())}." if word else ""
         yield f"    In the end, {' and '.join(ends)}.{mention}"

@@ -95,6 +95,15 @@ def test_a_lost_answer_is_shown_with_its_retry_and_the_final_value(story):
     assert '"balance" was "2" (revision 4)' in end
 
 
+def test_a_late_retry_that_the_check_has_seen_comes_first(story):
+    for number in range(10, 30):
+        story.put("meter", str(number), "" if number % 3 else "fail")
+    story.put("meter", "24")
+    _, failed, _, retry, _ = story.first("meter is 24, expected 29").splitlines()
+    assert '"24"' in failed and "hit by fail" in failed
+    assert 'Put "meter" = "24"' in retry and "OK" in retry
+
+
 def test_a_failed_write_is_in_doubt_only_until_it_is_repeated(story):
     story.put("a", "1", "fail")
     assert '"a" had never been written' in story.first()
