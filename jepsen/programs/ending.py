@@ -5,6 +5,7 @@ import contextlib
 from typing import Final
 
 from jepsen.programs import restarts
+from jepsen.programs.copies import Copy
 from jepsen.programs.outcome import Untested
 from jepsen.programs.processes import CHECK
 from jepsen.programs.run import Run
@@ -41,28 +42,50 @@ async def probe(run: Run) -> None:
     if plan.ready and not plan.supervised and run.readiness.is_awaited:
         await run.is_ready()
     if plan.check and run.outcome.culprit is None:
-        await _check(run)
+        check = run.processes.shell(CHECK, plan.check, Role.CHECK)
+        is_final = await _check(run, check)
+        if not (is_final or plan.supervised or plan.compare or plan.kubernetes):
+            await _check_after_exit(run, check)
 
 
-async def _check(run: Run) -> None:
-    """Run the check until it passes: a service may need time to recover."""
-    check = run.processes.shell(CHECK, run.plan.check, Role.CHECK)
+async def _check_after_exit(run: Run, check: Copy) -> None:
+    """Check again if the program ends in time. The check may have passed on half of its work."""
+    if run.plan.may_take_s:
+        run.progress.phase("waiting for the program to exit", run.plan.may_take_s)
+        await run.wait(run.plan.may_take_s)
+    if not run.over.is_set():
+        remedy = "raise" if run.plan.may_take_s else "pass"
+        run.outcome.notes.append(
+            "The program still ran when the check passed, and was stopped. If it is meant to exit,"
+            f" {remedy} --timeout to check again then."
+        )
+    elif not run.has_failed():
+        await _check(run, check)
+
+
+async def _check(run: Run, check: Copy) -> bool:
+    """Run the check until it passes: a service may need time to recover.
+
+    Return whether the result is final: the check has failed, or the program had ended before.
+    """
+    earlier = len(check.exits)
     run.progress.phase("checking", run.plan.timeout_s)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(run.plan.timeout_s):
             while True:
                 last_try = run.over.is_set()
                 if await check.run() == 0:
-                    if failed := len(check.exits) - 1:
+                    if failed := len(check.exits) - earlier - 1:
                         note = f"The check failed {count(failed, 'time')} before it passed."
                         run.outcome.notes.append(note)
-                    return
+                    return last_try
                 if last_try:
                     break
                 await run.wait(CHECK_AGAIN_S)
-    if not check.exits:
+    if len(check.exits) == earlier:
         check.exits.append(Exit(run.now(), f"hung for {run.plan.timeout_s:g} s"))
     run.fail(check)
+    return True
 
 
 async def run_on(run: Run, healing: int) -> None:

@@ -28,7 +28,8 @@ MAX_CHECK_LINES: Final = 200
 
 def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
     is_timed = plan.steps is None and (not plan.sweeps or plan.has_seconds)
-    general = _notes(outcome, verdict.validity, plan.faults if is_timed else ())
+    stepped = dict.fromkeys(step.name for step in plan.steps or ())
+    general = _notes(outcome, verdict.validity, plan.faults if is_timed else list(stepped))
     doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
     if "two-leaders" not in plan.allowed:
         doubts += _election(outcome.recording)
@@ -115,7 +116,9 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
 
 def _how_to_kill(plan: Plan) -> str:
     if plan.steps is not None:
-        number = max((step.number for step in plan.steps), default=0) + 1
+        # As early as possible, because the program may exit before a further step.
+        taken = {step.number for step in plan.steps}
+        number = min(set(range(1, len(taken) + 2)) - taken)
         return f"add {KILL}@{number} to --steps"
     return f"run it with only --faults {KILL}" if KILL in plan.faults else "pass --restartable"
 

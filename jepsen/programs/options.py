@@ -88,7 +88,8 @@ def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--check",
         metavar="SHELL_COMMAND",
-        help="command that must succeed once the faults end; it is retried while the program runs",
+        help="command that must succeed once the faults end; it is retried while the program runs."
+        " With --timeout, it must succeed again if the program exits within that time",
     )
     group.add_argument(
         "--load",

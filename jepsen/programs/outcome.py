@@ -132,7 +132,8 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         why = untested.load_missed(judged.run)
     if why:
         unknown = replace(judged, validity=Validity.UNKNOWN, doubt=None)
-        return unknown, f"Unknown: the program passed, but {why}."
+        result = "nothing failed" if outcome.is_service else "the program passed"
+        return unknown, f"Unknown: {result}, but {why}."
     if judged.doubt:
         return judged, f"Unknown: nothing failed, but {judged.doubt.text}. {DOUBT}"
     hits = [fault.name for _, fault in outcome.hits]

@@ -32,7 +32,7 @@ class Plan:
         first: the faults that begin each round, in this order.
         owed: the faults that come once even if `seconds` are over.
         steps: the only steps to run; None for all that fit into `seconds`.
-        may_take_s: with `strict`, how long after healing the program may still exit by itself.
+        may_take_s: with `strict` or `check`, how long to wait for the program to exit by itself.
         cluster: the arguments for `Cluster` that the user has chosen.
         control: the recording of a control run, if an earlier trial has needed one.
     """

@@ -24,7 +24,7 @@ def test_a_service_passes_and_the_advice_to_kill_it_works(tmp_path):
         0,
         True,
     )
-    assert "never killed" not in output
+    assert "never killed" not in output and "still ran when the check passed" in output
 
 
 def test_a_test_that_hangs_only_after_a_fault_is_invalid(tmp_path):
@@ -53,3 +53,12 @@ def test_a_program_that_exits_gets_no_second_run(tmp_path):
     assert (code, (tmp_path / "control").exists()) == (0, False), output
     assert "never killed. To test a crash too, pass --restartable." in output
     assert 'tests="1" failures="0" errors="0"' in (tmp_path / "report.junit.xml").read_text()
+
+
+@pytest.mark.parametrize(("end", "failure"), [("exit 1", "program"), ("etcdctl put a 2", "check")])
+def test_a_check_that_passes_early_does_not_hide_how_the_program_ends(tmp_path, end, failure):
+    checked = shlex.quote(str(tmp_path / "checked"))
+    script = f"until test -e {checked}; do etcdctl put a 1; sleep 0.1; done; sleep 1; {end}"
+    check = f'--check=test "$(etcdctl get a --print-value-only)" = 1 && touch {checked}'
+    code, output = run(tmp_path / "out", script, check, "--timeout=60")
+    assert (code, f"Invalid: the {failure}" in output) == (1, True), output
