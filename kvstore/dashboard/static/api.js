@@ -18,14 +18,33 @@ export class Refusal extends Error {
   }
 }
 
+const PING_MS = 1000;
+const SILENT_MS = 5000;
+let connection = new AbortController();
+
+// Calls may be slow for good reasons, but "session" never waits for the cluster. If even that gets
+// no answer, all calls fail as if the process had ended: their connections may never recover.
+export async function keepPinging() {
+  const signal = AbortSignal.timeout(SILENT_MS);
+  if (!document.hidden) await call("session", {}, {signal}).catch(() => {
+    if (!signal.aborted) return;
+    connection.abort();
+    connection = new AbortController();
+  });
+  setTimeout(keepPinging, PING_MS);
+}
+
+const unanswered = (signal) => (error) => {
+  throw signal?.aborted ? error : new Refusal(0, {error: "The dashboard's process does not answer."});
+};
+
 export async function post(name, body, signal) {
-  let response;
-  try {
-    const headers = {Authorization: `Bearer ${token}`, "Content-Type": "application/json"};
-    response = await fetch(`/api/${name}`, {method: "POST", headers, body: JSON.stringify(body), signal});
-  } catch (error) {
-    throw signal?.aborted ? error : new Refusal(0, {error: "The dashboard's process does not answer."});
-  }
+  const response = await fetch(`/api/${name}`, {
+    method: "POST",
+    headers: {Authorization: `Bearer ${token}`, "Content-Type": "application/json"},
+    body: JSON.stringify(body),
+    signal: signal ? AbortSignal.any([signal, connection.signal]) : connection.signal,
+  }).catch(unanswered(signal));
   if (response.ok) return response;
   const fallback = {error: `The dashboard answered ${response.status} ${response.statusText}.`};
   throw new Refusal(response.status, await response.json().catch(() => fallback));
@@ -33,7 +52,7 @@ export async function post(name, body, signal) {
 
 // Return the response. Unless the call is `quiet`, it is the user's action, whose command is shown.
 export async function call(name, body = {}, {quiet = false, signal} = {}) {
-  const response = await (await post(name, body, signal)).json();
+  const response = await (await post(name, body, signal)).json().catch(unanswered(signal));
   if (response.command && !quiet) showCommand(response.command);
   return response;
 }

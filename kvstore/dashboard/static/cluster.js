@@ -20,7 +20,8 @@ export function record(cluster) {
   samples.reads = [...samples.reads, sum(cluster, "reads_per_s") ?? 0].slice(-SAMPLES);
 }
 
-export const tone = () => (!app.cluster.quorum ? "bad" : app.cluster.problems.length ? "warn" : "ok");
+export const tone = () => (app.disconnected || !app.cluster.quorum ? "bad" : app.cluster.problems.length ? "warn" : "ok");
+export const summary = () => [app.disconnected && "Last known: ", visible(app.cluster.summary)];
 export const enter = () => showCommand("kvstore status");
 
 function sparkline(values) {
@@ -71,7 +72,7 @@ export function view() {
   const known = cluster.members.some((member) => member.answers);
   const problem = (each) => h("li.note", {class: tone()}, h("p", visible(each.text)), command(each.command));
   return [
-    h("h1.health", {class: tone(), "aria-live": "polite"}, visible(cluster.summary)),
+    h("h1.health", {class: tone(), "aria-live": "polite"}, summary()),
     cluster.problems.length > 0 && h("ul.stack", {"aria-label": "Problems"}, cluster.problems.map(problem)),
     h("div.overview",
       h("div.card.centred", picture(cluster)),

@@ -1,6 +1,6 @@
 // The frame: navigation, keyboard shortcuts, the last command, and polling the cluster.
 
-import {app, call} from "./api.js";
+import {app, call, keepPinging} from "./api.js";
 import * as breakIt from "./break.js";
 import * as cluster from "./cluster.js";
 import {draw, h, mount} from "./dom.js";
@@ -83,7 +83,7 @@ function view() {
       h("span.brand", h("img", {src: "/static/icon.svg", alt: "", width: 22, height: 22}), "kvstore"),
       h("nav", {"aria-label": "Pages"}, offered().map(tab)),
       h("div.row.end",
-        app.cluster && shown !== "cluster" && h("a.health", {href: address("cluster"), class: cluster.tone()}, visible(app.cluster.summary)),
+        app.cluster && shown !== "cluster" && h("a.health", {href: address("cluster"), class: cluster.tone()}, cluster.summary()),
         session?.user && h("span.badge", {title: "The user of this dashboard"}, visible(session.user)),
         session && !session.write && h("span.badge", {title: "Start kvstore ui with --write to allow changes"}, "read-only"),
         button("?", showShortcuts, {"aria-label": "Keyboard shortcuts", class: "round"}))),
@@ -123,3 +123,4 @@ addEventListener("hashchange", (event) => {
 addEventListener("keydown", onKey);
 mount(view);
 poll();
+keepPinging();

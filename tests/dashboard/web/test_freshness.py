@@ -1,11 +1,14 @@
 """What a page has read follows the store, or says that it is old."""
 
+import signal
+
 import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Put
 from kvstore.dashboard.keys import ROWS
 from kvstore.testing import Cluster, User
+from kvstore.testing.launch.processes import wait_until
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.web.dashboards import ON_ONE_SERVER, button, dashboard_of
 
@@ -18,6 +21,23 @@ def hide(page):
 def fail(page, *calls):
     for name in calls:
         page.route(f"**/api/{name}", lambda request: request.abort())
+
+
+def hold(page, call):
+    """Leave the page's requests for a call unanswered. Return the list that collects them."""
+    held = []
+    page.route(f"**/api/{call}", lambda request: held.append(request))
+    return held
+
+
+def await_request(page, held):
+    wait_until(lambda: page.title() and held, WAIT_S, "the request")  # a call runs the handlers
+    return held.pop(0)
+
+
+def await_responses(page, call, count):
+    for _ in range(count):
+        page.wait_for_event("response", lambda response: response.url.endswith(f"/api/{call}"))
 
 
 @pytest.fixture(scope="module")
@@ -156,3 +176,36 @@ def test_keys_are_refreshed_although_the_members_report_no_progress(ui, client, 
     expect(page.get_by_text("There are no keys yet.")).to_be_visible()
     client.put("key", "")
     expect(page.get_by_role("treeitem")).to_have_text(["key"])
+
+
+@ON_ONE_SERVER
+def test_a_hung_dashboard_is_reported_until_it_answers_again(ui, client, visit):
+    page = visit(ui, "live")
+    events, health = page.get_by_label("Events"), page.locator("header .health")
+    expect(events).to_contain_text("Watching")
+    expect(health).to_contain_class("ok")
+    ui.process.send_signal(signal.SIGSTOP)
+    try:
+        expect(page.locator(".banner")).to_contain_text("process does not answer")
+        expect(events).to_contain_text("Not watching")
+        expect(health).to_contain_text("Last known: 1 of 1")
+        expect(health).to_contain_class("bad")
+        client.put("meanwhile", "")
+    finally:
+        ui.process.send_signal(signal.SIGCONT)
+    expect(page.locator(".banner")).to_have_count(0)
+    expect(events.get_by_role("link")).to_have_text(["meanwhile"])
+
+
+@ON_ONE_SERVER
+def test_slow_calls_are_not_taken_for_a_hung_dashboard(ui, client, visit):
+    client.put("found", "")
+    page = visit(ui, "keys")
+    searches, polls = hold(page, "search"), hold(page, "cluster")
+    page.get_by_label("Search").fill("found")
+    search, poll = await_request(page, searches), await_request(page, polls)
+    await_responses(page, "session", 7)  # a second apart, so longer than the page bears silence
+    assert page.locator(".banner").count() == 0
+    search.continue_()
+    poll.continue_()
+    expect(page.get_by_role("treeitem")).to_have_text(["found"])
