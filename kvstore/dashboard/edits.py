@@ -1,4 +1,4 @@
-"""Changes keys. A change names the revision that the user saw, and fails if that is outdated."""
+"""Changes keys. A change names what the user saw, and fails if that is outdated."""
 
 from kvstore.client import Delete, Key, Put
 from kvstore.dashboard.arguments import Arguments, Json, Refused, text
@@ -8,13 +8,12 @@ from kvstore.dashboard.store import Store
 
 
 async def put(store: Store, arguments: Arguments) -> Json:
-    """Write a key, keeping its lease, if its mod revision is still `expected` (0: missing)."""
+    """Write a key, keeping its lease, if it still has the value `seen` at `expected` (0: none)."""
     key = arguments.key()
     value = arguments.data("value", required=True)
     expected = arguments.number("expected", required=True)
-    revision = await _write_if_unchanged(
-        store, key, expected, Put(key, value, ignore_lease=bool(expected))
-    )
+    change = Put(key, value, ignore_lease=bool(expected))
+    revision = await _write_if_unchanged(store, key, expected, arguments.data("seen"), change)
     return {"revision": revision} | await put_command(arguments)
 
 
@@ -27,10 +26,10 @@ async def put_command(arguments: Arguments) -> Json:
 
 
 async def delete(store: Store, arguments: Arguments) -> Json:
-    """Delete a key if its mod revision is still `expected`."""
+    """Delete a key if it still has the value `seen` at the mod revision `expected`."""
     key = arguments.key()
     expected = arguments.number("expected", required=True)
-    revision = await _write_if_unchanged(store, key, expected, Delete(key))
+    revision = await _write_if_unchanged(store, key, expected, arguments.data("seen"), Delete(key))
     return {"revision": revision} | await delete_command(arguments)
 
 
@@ -39,10 +38,16 @@ async def delete_command(arguments: Arguments) -> Json:
     return {"command": commands.guarded_delete(text(arguments.key()), arguments.number("expected"))}
 
 
-async def _write_if_unchanged(store: Store, key: bytes, expected: int, change: Put | Delete) -> int:
-    if result := await store.txn(Key(key).mod_revision == expected, then=change):
-        return result.revision
+async def _write_if_unchanged(
+    store: Store, key: bytes, expected: int, seen: bytes, change: Put | Delete
+) -> int:
+    # A restore reuses revisions, so the value must match too. Comparing it in the transaction would
+    # put both values into one request, which would be too large for a large value.
     kvs = (await store.get(key)).kvs
+    if not kvs or (kvs[0].mod_revision, kvs[0].value) == (expected, seen):
+        if result := await store.txn(Key(key).mod_revision == expected, then=change):
+            return result.revision
+        kvs = (await store.get(key)).kvs
     what = "deleted" if not kvs else "changed" if expected else "created"
     message = f"This key was {what} in the meantime, so nothing was written."
     raise Refused(409, message, entry=describe(kvs[0]) if kvs else None)

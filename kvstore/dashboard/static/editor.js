@@ -1,4 +1,4 @@
-// Drafts of values. A draft is saved only over the revision that the user has seen, and it survives
+// Drafts of values. A draft is saved only over the version that the user has seen, and it survives
 // a conflict, an error and a look at other keys.
 
 import {call, notify, showCommand} from "./api.js";
@@ -27,10 +27,13 @@ function valueOf({format, text, crlf}) {
   return format === "Hex" ? fromHex(text) : crlf ? text.replaceAll("\n", "\r\n") : text;
 }
 
+// A restore reuses revisions, so a revision alone does not identify a version.
+const versionOf = (entry) => ({revision: entry?.mod_revision ?? 0, value: entry?.value});
+
 export const hasDraft = (key) => drafts.has(key);
 
 export function begin(entry, format) {
-  if (!drafts.has(entry.key)) drafts.set(entry.key, {...content(entry.value, format), base: entry.value, expected: entry.mod_revision, unconfirmed: [], wasJson: isJson(entry.value)});
+  if (!drafts.has(entry.key)) drafts.set(entry.key, {...content(entry.value, format), base: versionOf(entry), unconfirmed: [], wasJson: isJson(entry.value)});
   showSave(entry.key);
   draw();
 }
@@ -39,7 +42,7 @@ export function begin(entry, format) {
 const showSave = debounced(async (key) => {
   const draft = drafts.get(key);
   try {
-    const {command} = await call("put-command", {key, value: valueOf(draft), expected: draft.expected}, {quiet: true});
+    const {command} = await call("put-command", {key, value: valueOf(draft), expected: draft.base.revision}, {quiet: true});
     if (drafts.get(key) === draft && selection.key === key) showCommand(command);
   } catch {
     // The draft is gone, or is not valid hex yet. Saving it will say so.
@@ -60,12 +63,14 @@ function switchFormat(draft, format) {
 // Show the user another writer's version (null: deleted), if the draft is not based on it.
 export async function noticeChange(key, entry) {
   const draft = drafts.get(key);
-  const revision = entry?.mod_revision ?? 0;
-  if (!draft || draft.saving || revision === (draft.conflict?.revision ?? draft.expected)) return;
+  if (!draft || draft.saving) return;
+  const now = versionOf(entry);
+  const known = draft.conflict ?? draft.base;
+  if (now.revision === known.revision && now.value === known.value) return;
   if (draft.unconfirmed.some(({value}) => value === entry?.value)) return noticeOwnSave(key, draft, entry);
   // Offer to overwrite a version only together with its diff, so the user has seen what is replaced.
-  const diff = await compare(draft.base, entry?.value ?? null).catch(() => null);
-  if (diff) draft.conflict = {revision, diff};
+  const diff = await compare(draft.base.value, entry?.value ?? null).catch(() => null);
+  if (diff) draft.conflict = {...now, diff};
   draw();
 }
 
@@ -73,29 +78,29 @@ export async function noticeChange(key, entry) {
 function noticeOwnSave(key, draft, {value, mod_revision: revision}) {
   const sent = draft.unconfirmed.findLast((each) => each.value === value);
   if (sent.text === draft.text) drafts.delete(key);
-  else Object.assign(draft, {base: value, expected: revision, unconfirmed: [], conflict: null, error: null});
+  else Object.assign(draft, {base: {revision, value}, unconfirmed: [], conflict: null, error: null});
   notify(`The key has the value that you saved, at revision ${number(revision)}.`);
 }
 
 const breaksJson = (draft) => draft.wasJson && draft.format === "Text" && !isJson(draft.text);
 
-function save(key, draft, expected) {
-  if (!breaksJson(draft)) return write(key, draft, expected);
+function save(key, draft, over) {
+  if (!breaksJson(draft)) return write(key, draft, over);
   return dialog({
     title: "Save a value that is no longer valid JSON?",
     body: () => h("p", "Programs that read this key may fail."),
     action: "Save anyway",
     danger: true,
-    confirm: () => write(key, draft, expected),
+    confirm: () => write(key, draft, over),
   });
 }
 
-async function write(key, draft, expected) {
+async function write(key, draft, over) {
   if (draft.saving) return;
   Object.assign(draft, {saving: true, error: null});
   draw();
   try {
-    const {revision} = await call("put", {key, value: valueOf(draft), expected});
+    const {revision} = await call("put", {key, value: valueOf(draft), expected: over.revision, seen: over.value});
     drafts.delete(key);
     notify(`Saved at revision ${number(revision)}.`);
     changed();
@@ -128,7 +133,7 @@ export function view(key) {
   const draft = drafts.get(key);
   if (!draft) return null;
   const {conflict} = draft;
-  const submit = () => save(key, draft, draft.expected);
+  const submit = () => save(key, draft, draft.base);
   const cancel = () => {
     drafts.delete(key);
     draw();
@@ -142,7 +147,7 @@ export function view(key) {
       h("p", conflict.revision ? `Someone else changed this key at revision ${number(conflict.revision)}, while you were editing:` : "Someone else deleted this key while you were editing."),
       conflict.revision > 0 && diffView(conflict.diff),
       button(conflict.revision ? `Replace revision ${number(conflict.revision)} with my draft` : "Create it again with my draft",
-        () => save(key, draft, conflict.revision), {key: conflict.revision, class: "danger"})));
+        () => save(key, draft, conflict), {key: conflict.revision, class: "danger"})));
 }
 
 export function askForNewKey(prefix) {

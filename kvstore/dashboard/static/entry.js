@@ -28,7 +28,7 @@ export function load({quiet = false, replay = false} = {}) {
       throw error;
     });
     shown = {key, rev, ...response};
-    if (!before || before.entry?.mod_revision !== shown.entry?.mod_revision || before.entry?.object?.yaml !== shown.entry?.object?.yaml) format(display?.format);
+    if (!before || before.entry?.value !== shown.entry?.value || before.entry?.object?.yaml !== shown.entry?.object?.yaml) format(display?.format);
     if (!before || replay) versions.load(key, {replay});
     else versions.follow(shown);
     if (!rev && !shown.view.stale) editor.noticeChange(key, shown.entry);
@@ -54,7 +54,7 @@ function format(wanted, all = false) {
   draw();
 }
 
-async function askToDelete({key, mod_revision: expected}) {
+async function askToDelete({key, mod_revision: expected, value}) {
   const same = await call("delete-command", {key, expected}, {quiet: true}).catch((error) => notify(error.message, "bad"));
   if (!same) return;
   dialog({
@@ -63,7 +63,7 @@ async function askToDelete({key, mod_revision: expected}) {
     action: "Delete 1 key",
     danger: true,
     confirm: async () => {
-      await call("delete", {key, expected});
+      await call("delete", {key, expected, seen: value});
       notify("Deleted 1 key.");
       changed();
     },

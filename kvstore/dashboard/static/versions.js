@@ -98,7 +98,7 @@ export async function askToRestore(key, revision) {
       body: () => [h("p", name(key), ` gets its value of revision ${number(entry.mod_revision)} again.${lease}`), diffView(diff), !diff.hidden && command(same.command)],
       action: "Restore",
       confirm: async () => {
-        const response = await call("put", change);
+        const response = await call("put", {...change, seen: now.entry?.value});
         notify(`Restored at revision ${number(response.revision)}.`);
         [chosen, past.paged] = [null, false];
         changed();

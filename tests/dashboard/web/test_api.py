@@ -84,6 +84,8 @@ def test_a_write_must_name_the_revision_that_it_replaces(ui, client):
     assert "too large" in ui.call("put", 400, key="big", value="x" * 1_700_000, expected=0)["error"]
     ui.call("put", key="big", value="\udcff" * 1_500_000, expected=0)
     assert (client.value("key"), client.value(b"big")) == ("theirs", b"\xff" * 1_500_000)
+    big = client.entry(b"big").mod_revision
+    ui.call("put", key="big", value="x" * 1_500_000, expected=big, seen="\udcff" * 1_500_000)
 
 
 def test_leases_come_in_pages(ui, client):
