@@ -34,7 +34,6 @@ Call = Callable[[Arguments], Awaitable[Json]]
 STATIC: Final = Path(__file__).with_name("static")
 MAX_BODY_BYTES: Final = 64 << 20
 """Largest request body. JSON needs up to six bytes per byte of a value, and a diff has two."""
-QUORUM_KNOWN_S: Final = 3.0
 _TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
     (client.OutcomeUnknown, 504, "The change may or may not have happened. Look before you retry"),
@@ -58,8 +57,8 @@ class Dashboard:
         self._write = write
         # Polling would use up a fault such as "fail --count 1" before the user's program met it.
         observer = faults.exempt(settings) if faults else settings
-        self._store = store = Store(observer, self._has_quorum)
         self._monitor = ClusterMonitor(observer)
+        self._store = store = Store(observer, self._monitor)
         self._experiments = Experiments(faults, settings, self._monitor) if faults else None
         leases = Leases(store)
         self._reads: dict[str, Call] = {
@@ -109,10 +108,6 @@ class Dashboard:
         await self._monitor.close()
         await self._store.close()
 
-    def _has_quorum(self) -> bool:
-        state = self._monitor.recent(QUORUM_KNOWN_S)
-        return state is None or state.quorum
-
     async def _session(self, _: Arguments) -> Json:
         return {
             "write": self._write,
@@ -127,7 +122,7 @@ class Dashboard:
         problems = [self._advise(problem) for problem in state.problems]
         if self._experiments:
             problems = await self._experiments.advise(problems)
-        return asdict(replace(state, problems=problems))
+        return asdict(replace(state, problems=problems)) | {"restores": self._monitor.restores}
 
     async def _usage(self, arguments: Arguments) -> Json:
         prefix = arguments.data("prefix")

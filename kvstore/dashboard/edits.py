@@ -56,10 +56,12 @@ async def _write_if_unchanged(
 async def count(store: Store, arguments: Arguments) -> Json:
     """Count the keys that `delete_prefix` would delete."""
     prefix = arguments.key("prefix")
+    restores = await store.restores()
     response = await store.get(prefix, prefix=True, count_only=True)
     return {
         "count": response.count,
         "revision": response.header.revision,
+        "restores": restores,
         "command": commands.on_key("del", text(prefix), "--prefix"),
     }
 
@@ -68,6 +70,8 @@ async def delete_prefix(store: Store, arguments: Arguments) -> Json:
     """Delete the keys under a prefix, unless one was created after they were counted."""
     prefix = arguments.key("prefix")
     counted_at = arguments.number("counted_at", required=True)
+    if arguments.number("restores") != await store.restores():
+        raise Refused(409, "The cluster was restored after the count, so nothing was deleted.")
     no_new_key = Key(prefix, prefix=True).create_revision <= counted_at
     result = await store.txn(no_new_key, then=Delete(prefix, prefix=True))
     if not result:

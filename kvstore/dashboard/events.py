@@ -90,12 +90,15 @@ async def skipped(store: Store, arguments: Arguments) -> Json:
 async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json]:
     """Yield batches of changes under a prefix. Sending even empty ones detects a closed page.
 
-    The changes follow the revision `after` (0: now), or the nearest one that the store has. In each
-    message, `revision` says how far they have been reported.
+    The changes follow the revision `after` (0: now), or the nearest one that the store has. They
+    begin now if `after` was read under another count of `restores`. In each message, `revision`
+    says how far they have been reported.
     """
     prefix = arguments.data("prefix")
+    restores = await store.restores()
     view = await store.view(prefix)
-    after = min(max(arguments.number("after") or view.newest, view.oldest), view.newest)
+    wanted = arguments.number("after") if arguments.number("restores") == restores else 0
+    after = min(max(wanted or view.newest, view.oldest), view.newest)
     batch = Batch()
     keys = with_range(prefix, True, {})
     watch = store.new_watch(progress_notify=True, start_revision=after + 1, **keys)
@@ -103,7 +106,13 @@ async def live(store: Store, arguments: Arguments) -> AsyncGenerator[Json]:
     reading = asyncio.create_task(_read(watch, batch))
     try:
         command = on_key("watch", text(prefix), "--prefix")
-        yield {"command": command, "connected": True, "revision": after, "newest": view.newest}
+        yield {
+            "command": command,
+            "connected": True,
+            "revision": after,
+            "newest": view.newest,
+            "restores": restores,
+        }
         while not reading.done():
             await asyncio.wait([reading], timeout=BATCH_S)
             revision = watch.revision  # the watch reads on while the batch is described

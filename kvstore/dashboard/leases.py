@@ -32,6 +32,7 @@ class Leases:
         self._store = store
         self._large: dict[int, tuple[float, list[bytes]]] = {}
         """For the id of a lease with many keys, when they were read, and the sorted keys."""
+        self._restores = 0
         self._fetching = asyncio.Semaphore(4)
 
     async def page(self, arguments: Arguments) -> Json:
@@ -42,6 +43,9 @@ class Leases:
         ids = await self._find(text(arguments.data("text")).strip().lower())
         offset = min(arguments.number("offset"), max(len(ids) - 1, 0) // PAGE * PAGE)
         shown = ids[offset : offset + PAGE]
+        if self._restores != self._store.monitor.restores:
+            self._restores = self._store.monitor.restores
+            self._large.clear()
         now = monotonic()
         self._large = {i: kept for i, kept in self._large.items() if now < kept[0] + MANY_KEYS_S}
         stale = not self._store.has_quorum()

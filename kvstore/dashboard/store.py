@@ -1,17 +1,20 @@
 """The dashboard's client: reads at one revision, and serializably if there is no quorum."""
 
 import contextlib
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import AsyncGenerator
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 from kvstore.client import AsyncClient, Compacted, Unavailable
 from kvstore.client.history import REPLAY_OPTIONS, replay
 from kvstore.client.settings import Settings
 from kvstore.client.watch import IDLE_S, Watch
 from kvstore.dashboard.arguments import Json, Refused
+from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.pb import kv_pb2, rpc_pb2
+
+QUORUM_KNOWN_S: Final = 3.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +40,7 @@ class View:
 class Store(AsyncClient):
     """A client with the extra methods that the dashboard's pages need."""
 
-    def __init__(self, settings: Settings, has_quorum: Callable[[], bool]) -> None:
+    def __init__(self, settings: Settings, monitor: ClusterMonitor) -> None:
         super().__init__(
             settings.endpoints,
             tls=settings.tls,
@@ -47,8 +50,17 @@ class Store(AsyncClient):
             dial_timeout_s=settings.dial_timeout_s,
             options=(*settings.options, *REPLAY_OPTIONS),
         )
-        self.has_quorum = has_quorum
+        self.monitor = monitor
         self._oldest = 1
+
+    def has_quorum(self) -> bool:
+        state = self.monitor.recent(QUORUM_KNOWN_S)
+        return state is None or state.quorum
+
+    async def restores(self) -> int:
+        """Poll the cluster, and return the number of restores that have been noticed."""
+        await self.monitor.state()
+        return self.monitor.restores
 
     async def view(self, key: bytes, revision: int = 0) -> View:
         """Return the store at a revision (0: now). The user must be allowed to read `key`."""

@@ -12,6 +12,7 @@ from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.comparison import Replica, compare
 from kvstore.dashboard.monitor.member import MemberMonitor
 from kvstore.dashboard.monitor.poll_responses import PollResponses, Response
+from kvstore.dashboard.monitor.restores import Restores
 from kvstore.dashboard.monitor.state import ClusterState, Comparison
 
 FRESH_S: Final = 0.3
@@ -41,11 +42,17 @@ class ClusterMonitor:
         self._given = [self._monitor(each) for each in endpoints]
         self._discovered: dict[str, MemberMonitor] = {}
         self.endpoints = ",".join(monitor.url for monitor in self._given)
+        self._restores = Restores()
         self._lock = asyncio.Lock()
         self._last: ClusterState | None = None
         self._last_at = self._compare_at = 0.0
         self._comparison = Comparison(reason="the first comparison has not ended")
         self._comparing: asyncio.Task[ClusterState] | None = None
+
+    @property
+    def restores(self) -> int:
+        """The number of restores that the polls have noticed."""
+        return self._restores.count
 
     def recent(self, max_age_s: float) -> ClusterState | None:
         """Return the last polled state, or None if it is older than `max_age_s`."""
@@ -56,9 +63,11 @@ class ClusterMonitor:
         async with self._lock:
             if state := self.recent(FRESH_S):
                 return state
-            await _refresh([*self._given, *self._discovered.values()])
-            await _refresh(await self._discover())
-            state = self._responses().combined(self._comparison)
+            state = await self._poll()
+            if self._restores.contradicts(state):
+                # A member may have given its status before its read made it catch up.
+                state = await self._poll()
+            self._restores.record(state)
             now = monotonic()
             if self._last and 0 < self._last.revision <= state.revision:
                 state.writes_per_s = (state.revision - self._last.revision) / (now - self._last_at)
@@ -96,6 +105,11 @@ class ClusterMonitor:
             self._comparing.cancel()
         for monitor in [*self._given, *self._discovered.values()]:
             await monitor.close()
+
+    async def _poll(self) -> ClusterState:
+        await _refresh([*self._given, *self._discovered.values()])
+        await _refresh(await self._discover())
+        return self._responses().combined(self._comparison)
 
     def _monitor(self, endpoint: Endpoint) -> MemberMonitor:
         return MemberMonitor(endpoint, self._settings, self._timeout_s)

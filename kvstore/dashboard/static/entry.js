@@ -35,6 +35,11 @@ export function load({quiet = false, replay = false} = {}) {
   });
 }
 
+export function forget() {
+  loading.abort();
+  shown = null;
+}
+
 export const isReadable = () => Boolean(selection.key) && !isBlind(loading);
 
 export function tick() {

@@ -39,6 +39,14 @@ export function tick() {
   entry.tick();
 }
 
+export function restored() {
+  selection.view = null;
+  entry.forget();
+  if (!entered) return;
+  tree.load({quiet: true});
+  entry.load({quiet: true});
+}
+
 onChange(() => {
   tree.load({quiet: true, keep: true, withDeleted: true});
   entry.load({quiet: true});

@@ -1,6 +1,6 @@
 // The live page: changes as they happen, newest first.
 
-import {call, Latest, post, Refusal, showCommand} from "./api.js";
+import {app, call, Latest, post, Refusal, showCommand} from "./api.js";
 import {draw, h} from "./dom.js";
 import {address} from "./route.js";
 import {clock, counted, number, visible} from "./text.js";
@@ -18,6 +18,7 @@ let rows = [];
 let frozen = null; // the rows on the screen while paused, and the total at that time
 let total = 0;
 let revision = 0; // the rows cover all changes up to here, so a new watch continues from it
+let restores = 0; // the count of restores under which `revision` was read
 let rolledBack = false;
 let connected = false;
 let entered = false;
@@ -55,16 +56,16 @@ function watch() {
   connected = false;
   watching.run(async (signal) => {
     let began = 0; // the store has no times, so those of changes up to this revision are unknown
-    for await (const message of messages(await post("events", {prefix, after: rolledBack ? 0 : revision}, signal))) {
+    for await (const message of messages(await post("events", {prefix, restores, after: rolledBack ? 0 : revision}, signal))) {
       if (signal.aborted) return;
       rolledBack ||= message.rolled_back;
       if (message.error) throw new Refusal(0, message);
       if (message.command) {
         showCommand(message.command);
-        if (rolledBack || (revision && message.revision !== revision)) {
+        if (rolledBack || (revision && (message.revision !== revision || message.restores !== restores))) {
           add([numbered({note: `Changes up to revision ${number(message.revision)} may be missing: the history was compacted or restored.`})]);
         }
-        [began, rolledBack, watching.error] = [message.newest, false, null];
+        [began, restores, rolledBack, watching.error] = [message.newest, message.restores, false, null];
       } else {
         const time = clock(new Date());
         add(rowsOf(message).map((row) => ({...row, time: (row.first ?? row.revision) > began ? time : ""})));
@@ -107,7 +108,10 @@ export function leave() {
   watching.abort();
 }
 
-export const tick = () => watching.busy || watch();
+export function tick() {
+  if (rolledBack && !app.cluster.quorum) return; // the restore is not counted yet, and would be noted twice
+  if (!watching.busy || (connected && restores < app.cluster.restores)) watch();
+}
 
 const restart = debounced(() => {
   if (!entered) return;

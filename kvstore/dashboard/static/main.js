@@ -13,7 +13,8 @@ import {visible} from "./text.js";
 import {button, closeDialog, command, dialog, dialogView} from "./widgets.js";
 
 const POLL_MS = 1000;
-// A page has title and view(), and may have enter(parameters), leave() and tick().
+// A page has title and view(), and may have enter(parameters), leave(), tick() and restored().
+// After a restore the same revisions name other changes, so every page gives up what it has read.
 const pages = {cluster, keys, live, leases, space, break: breakIt};
 let shown = null;
 
@@ -104,7 +105,9 @@ async function poll() {
       navigate();
     }
     if (!document.hidden) {
+      const before = app.cluster;
       app.cluster = await call("cluster");
+      if (before && before.restores !== app.cluster.restores) for (const page of Object.values(pages)) page.restored?.();
       app.disconnected = "";
       cluster.record(app.cluster);
       pages[shown].tick?.();

@@ -20,6 +20,11 @@ function measure(under = prefix) {
 export const enter = () => showCommand(usage?.command ?? "kvstore du");
 export const leave = () => loading.abort();
 
+export function restored() {
+  if (loading.busy) measure();
+  else if (usage) usage.restored = true;
+}
+
 function table(label, heading, rows, link) {
   const columns = {
     Live: (row) => size(row.live_bytes),
@@ -51,6 +56,7 @@ function result() {
   const {total, free_bytes: free} = usage;
   return [
     h("p.dim", total.name ? ["The keys under ", name(total.name)] : "All keys", `, as measured at ${clock(usage.at)}, at revision ${number(usage.revision)}.`),
+    usage.restored && h("p.note.warn", {role: "alert"}, "The cluster has been restored since then. Measure again."),
     h("div.tiles.four",
       tile("Live", size(total.live_bytes), h("span.dim", counted(total.keys, "key"))),
       tile("History", size(total.history_bytes), h("span.dim", `since revision ${number(usage.oldest_revision)}`)),

@@ -131,7 +131,7 @@ async function askToDelete(prefix) {
     action: () => `Delete ${counted(found.count, "key")}`,
     danger: true,
     confirm: async () => {
-      const response = await call("delete-prefix", {prefix, counted_at: found.revision}).catch(async (error) => {
+      const response = await call("delete-prefix", {prefix, counted_at: found.revision, restores: found.restores}).catch(async (error) => {
         if (error.status === 409) found = await count();
         throw error;
       });
