@@ -61,10 +61,11 @@ function result() {
       tile("Live", size(total.live_bytes), h("span.dim", counted(total.keys, "key"))),
       tile("History", size(total.history_bytes), h("span.dim", `since revision ${number(usage.oldest_revision)}`)),
       tile("Defragmenting frees", size(free), free !== null && h("span.dim", `of ${size(usage.db_bytes)}`)),
-      tile("After a compaction", size(free === null ? null : free + usage.compactable_bytes), h("span.dim", "which discards all history"))),
+      tile("After a compaction", free === null ? size(null) : [total.name && "at least ", size(free + usage.compactable_bytes)],
+        h("span.dim", total.name ? "which also discards the history outside this prefix" : "which discards all history"))),
     table("Largest prefixes", "Prefix", usage.prefixes, prefixLink),
     table("Largest keys", "Key", usage.keys, (key) => keyLink(key, {prefix: total.name})),
-    h("h2", "To discard the history and shrink the files"),
+    h("h2", "To discard the history of all keys and shrink the files"),
     command(usage.free_command),
   ];
 }

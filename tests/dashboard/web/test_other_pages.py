@@ -142,7 +142,10 @@ def test_the_space_page_measures_prefixes_and_goes_down_into_one(ui, client, vis
     prefixes = page.get_by_label("Largest prefixes").get_by_role("rowheader")
     expect(prefixes).to_have_text(["big/", "small/"])
     expect(page.get_by_label("Largest keys").get_by_role("link").first).to_contain_text("a/<img")
+    compaction = page.get_by_label("After a compaction")
+    expect(compaction).not_to_contain_text("at least")
     page.get_by_role("button", name="big/").click()
+    expect(compaction).to_contain_text(re.compile("at least .*history outside this prefix"))
     expect(prefixes).to_have_text(["big/a/", "big/b/"])
     expect(page.locator("footer code")).to_have_text("kvstore du big/")
 
