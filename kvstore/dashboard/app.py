@@ -77,6 +77,7 @@ class Dashboard:
             "put-command": edits.put_command,
             "delete-command": edits.delete_command,
             "leases": leases.page,
+            "count-leased": leases.count,
             "usage": self._usage,
         }
         self._writes: dict[str, Call] = {

@@ -6,6 +6,7 @@ keys too, and nothing in the store tells the two apart.
 """
 
 import asyncio
+import hashlib
 import re
 from time import monotonic
 from typing import Final
@@ -78,12 +79,27 @@ class Leases:
             "command": "kvstore lease list",
         }
 
+    async def count(self, arguments: Arguments) -> Json:
+        """Count the keys that `revoke` would delete. `digest` identifies them, if there are any."""
+        id_ = _id_of(arguments)
+        self._large.pop(id_, None)
+        lease = await self._lease(id_)
+        keys = lease.get("keys")
+        digest = hashlib.sha256(repr(keys).encode()).hexdigest() if keys else ""
+        return {"count": lease.get("count", 0), "digest": digest}
+
     async def revoke(self, arguments: Arguments) -> Json:
-        """Revoke a lease, which deletes its keys."""
-        if not _is_id(id_ := text(arguments.data("id"))):
-            raise Refused(400, "The field id must be a lease id in hex.")
-        await self._store.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=int(id_, 16)))
-        return {"command": _lease_command("revoke", id_)}
+        """Revoke a lease, unless it has other keys than those of `digest`.
+
+        A transaction cannot revoke, so a key that is attached between the two calls goes unnoticed.
+        """
+        id_ = _id_of(arguments)
+        now = await self.count(arguments)
+        if now["count"] != 0 and now["digest"] != text(arguments.data("digest")):
+            message = "The lease's keys have changed after the count, so nothing was revoked."
+            raise Refused(409, message, **now)
+        await self._store.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=id_))
+        return {"command": _lease_command("revoke", f"{id_:x}")}
 
     async def _find(self, wanted: str) -> list[int]:
         """Return the ids that contain `wanted`. Without list permission, it must be a full id."""
@@ -149,6 +165,12 @@ class Leases:
             "more": response.count - len(response.kvs),
             "command": on_key("get", text(prefix), "--prefix", "--sort-by=CREATE"),
         }
+
+
+def _id_of(arguments: Arguments) -> int:
+    if not _is_id(word := text(arguments.data("id"))):
+        raise Refused(400, "The field id must be a lease id in hex.")
+    return int(word, 16)
 
 
 def _is_id(word: str) -> bool:

@@ -35,15 +35,19 @@ export const leave = () => loading.abort();
 export const tick = () => loading.busy || load(true);
 const filter = debounced(() => load(true));
 
-function askToRevoke(lease) {
-  const keys = lease.count === null ? "its keys" : counted(lease.count, "key");
+async function askToRevoke(lease) {
+  let found = await call("count-leased", {id: lease.id}).catch((error) => notify(error.message, "bad"));
+  if (!found) return;
   dialog({
-    title: `Revoke this lease and delete ${keys}?`,
+    title: () => `Revoke this lease and delete ${found.count === null ? "its keys" : counted(found.count, "key")}?`,
     body: () => [h("p", "The owner of ", name(lease.id), " will lose it, with any locks that it holds."), command(lease.revoke_command)],
     action: "Revoke",
     danger: true,
     confirm: async () => {
-      await call("revoke", {id: lease.id});
+      await call("revoke", {id: lease.id, digest: found.digest}).catch((error) => {
+        if (error.status === 409) found = error.body;
+        throw error;
+      });
       notify("Revoked.");
       load(true);
     },

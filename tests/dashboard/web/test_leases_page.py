@@ -76,3 +76,20 @@ def test_a_failed_read_marks_the_leases_and_a_failed_search_drops_them(ui, grant
     expect(page.get_by_role("alert")).to_contain_text("may be outdated")
     page.get_by_label("Lease id").fill("ff")
     expect(page.get_by_label("Leases")).to_have_count(0)
+
+
+def test_a_revocation_takes_no_key_that_was_attached_after_the_count(ui, client, visit):
+    lease = client.lease(600, renew=False)
+    client.put("counted", "", lease=lease)
+    page = visit(ui, "leases")
+    page.get_by_label(f"Revoke {lease.id:x}").click()
+    dialog = page.get_by_role("dialog")
+    expect(dialog).to_contain_text("delete 1 key?")
+    client.put("late", "", lease=lease)
+    button(dialog, "Revoke").click()
+    expect(dialog).to_contain_text("nothing was revoked")
+    expect(dialog).to_contain_text("delete 2 keys?")
+    assert client.get("late").count == 1
+    button(dialog, "Revoke").click()
+    expect(page.get_by_role("status")).to_contain_text("Revoked")
+    assert client.get("", prefix=True).count == 0
