@@ -9,11 +9,14 @@ import {button, command, dialog, failure} from "./widgets.js";
 const ROWS = 100;
 const REST = 20; // after a refresh, wait this many times as long as it took
 const MAX_REST_MS = 30000;
+const RETRY_MS = 2000;
 const opened = new Set();
 const closed = new Set();
 let lists = new Map(); // by folder: {rows, wanted, cursor, left, revision, done}
 let listedRev = 0; // the selected revision to which `lists` belongs
 let shown = {moment: "", quorum: true, refreshAt: 0};
+let lastCostMs = 0;
+let behind = false; // whether the store has changed, and a refresh is slow or not yet due
 let deleted = null; // {rows, complete, view}
 let focused = null;
 let asked = null; // the folder that the user has just opened, whose command is shown
@@ -55,16 +58,21 @@ export function load({quiet = false, keep = false, withDeleted = !keep} = {}) {
     shown = {moment: moment(), quorum: app.cluster?.quorum, refreshAt: Infinity};
     const {rev, search} = selection;
     if (!keep) [lists, listedRev] = [fresh, rev];
-    let mostRestMs = MAX_REST_MS;
+    let costMs = 0; // stays 0 if the time went into waiting for a broken cluster
+    let restMs = RETRY_MS;
     try {
       await fillTree(fresh, selection.prefix, {quiet, signal});
       [lists, listedRev] = [fresh, rev];
-      if (search) mostRestMs = Infinity; // a search reads every key
+      behind = false;
+      if (!selection.view.stale) costMs = performance.now() - began;
+      // One slow read may have waited for a member, so only two in a row show that reading is costly.
+      restMs = REST * Math.min(costMs, lastCostMs);
+      if (!search) restMs = Math.min(restMs, MAX_REST_MS); // a search reads every key
     } catch (error) {
       if (!signal.aborted && (error.body?.view || listedRev !== rev)) lists = new Map(); // the old rows belong to another revision
       throw error;
     } finally {
-      if (!signal.aborted) shown.refreshAt = performance.now() + Math.min(REST * (performance.now() - began), mostRestMs);
+      if (!signal.aborted) [shown.refreshAt, lastCostMs] = [performance.now() + restMs, costMs];
     }
   });
   if (deleted && withDeleted) findDeleted(true, {keep});
@@ -72,10 +80,13 @@ export function load({quiet = false, keep = false, withDeleted = !keep} = {}) {
 
 export const isReadable = () => !isBlind(loading);
 
+const isPast = (revision) => !selection.rev && revision < selection.view?.newest;
+
 export function tick() {
   const {revision, quorum} = app.cluster;
   if (selection.view && quorum) selection.view.newest = Math.max(selection.view.newest, revision);
   const due = !loading.busy && (quorum !== shown.quorum || performance.now() > shown.refreshAt);
+  if (!due) behind = isPast(lists.get(selection.prefix)?.revision);
   if (due && (moment() !== shown.moment || loading.error)) load({quiet: true, keep: true});
   // A replay is too costly to repeat after each write, but a compaction makes its rows useless.
   if (deleted?.view?.oldest < selection.view?.oldest && !replay.busy) findDeleted(true, {keep: false});
@@ -205,7 +216,8 @@ function findDeleted(quiet, {keep}) {
   });
 }
 
-const asOf = (revision) => h("p.label", `As of revision ${number(revision)}`);
+const asOf = (revision, late) => h("p.label", `As of revision ${number(revision)} `,
+  late && isPast(revision) && h("span.badge.warn", `behind: the store is at ${number(selection.view.newest)}`));
 
 function deletedView() {
   const row = ({key, revision}) => h("li",
@@ -215,7 +227,7 @@ function deletedView() {
   return h("section.deleted", {"aria-label": "Deleted keys"},
     button(deleted ? "Refresh deleted keys" : "Show deleted keys", () => findDeleted(false, {keep: true}), {class: "small"}),
     deleted && [failure(replay.error, deleted.view), h("ul", deleted.rows.map(row)), status && h("p.dim", status),
-      deleted.view && asOf(deleted.view.revision)]);
+      deleted.view && asOf(deleted.view.revision, true)]);
 }
 
 function status(items) {
@@ -235,6 +247,6 @@ export function view() {
     failure(loading.error, items.length),
     h("ul", {role: "tree", "aria-label": "Keys"}, items.map((item) => itemView(item, items, tabStop))),
     status(items) && h("p.dim", status(items)),
-    revision && h("div.row.spread", asOf(revision), button("Refresh", () => load({keep: true}), {class: "small"})),
+    revision && h("div.row.spread", asOf(revision, behind), button("Refresh", () => load({keep: true}), {class: "small"})),
     deletedView());
 }

@@ -209,3 +209,30 @@ def test_slow_calls_are_not_taken_for_a_hung_dashboard(ui, client, visit):
     search.continue_()
     poll.continue_()
     expect(page.get_by_role("treeitem")).to_have_text(["found"])
+
+
+@ON_ONE_SERVER
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_list_says_that_it_is_behind_and_one_slow_read_delays_no_other(ui, client, visit, fails):
+    page = visit(ui, "keys")
+    tree = page.get_by_label("Tree")
+    expect(tree).to_contain_text("There are no keys yet.")
+    await_responses(page, "cluster", 2)
+    reads = hold(page, "children")
+    revision = client.put("first", "").header.revision
+    slow = await_request(page, reads)
+    expect(tree).to_contain_text(f"behind: the store is at {revision:,}")
+    await_responses(page, "cluster", 2)
+    response = slow.fetch()
+    client.put("second", "")
+    if fails:
+        slow.fulfill(status=503, json={"error": "timed out"})
+    else:
+        slow.fulfill(response=response)
+    for _ in range(20):  # polls, which a busy machine slows down as it does the reads
+        if not reads:
+            await_responses(page, "cluster", 1)
+    assert reads
+    reads.pop().continue_()
+    expect(page.get_by_role("treeitem")).to_have_text(["first", "second"])
+    expect(tree).not_to_contain_text("behind")
