@@ -46,6 +46,7 @@ _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
 )
 _READS_OF_A_PREFIX: Final = {"children", "search", "deleted", "usage", "events"}
 """The calls whose prefix the user enters, and so can narrow."""
+_CHANGES: Final = {"put", "delete", "delete-prefix", "revoke"}
 
 
 class Dashboard:
@@ -188,6 +189,8 @@ def _refusal(error: client.ClientError, call: str) -> Refused:
     message = f"{advice} ({reason_of(error)})."
     if isinstance(error, client.PermissionDenied) and call in _READS_OF_A_PREFIX:
         message += " Enter a prefix that this user may read."
+    if isinstance(error, client.Unavailable) and call in _CHANGES:
+        message += " This attempt changed nothing."
     return Refused(status, message)
 
 

@@ -34,8 +34,11 @@ export async function keepPinging() {
   setTimeout(keepPinging, PING_MS);
 }
 
-const unanswered = (signal) => (error) => {
-  throw signal?.aborted ? error : new Refusal(0, {error: "The dashboard's process does not answer."});
+const CHANGES = new Set(["put", "delete", "delete-prefix", "revoke", "fault"]);
+
+const unanswered = (name, signal) => (error) => {
+  const outcome = CHANGES.has(name) ? " The change may or may not have happened. Look before you retry." : "";
+  throw signal?.aborted ? error : new Refusal(0, {error: `The dashboard's process does not answer.${outcome}`});
 };
 
 export async function post(name, body, signal) {
@@ -44,7 +47,7 @@ export async function post(name, body, signal) {
     headers: {Authorization: `Bearer ${token}`, "Content-Type": "application/json"},
     body: JSON.stringify(body),
     signal: signal ? AbortSignal.any([signal, connection.signal]) : connection.signal,
-  }).catch(unanswered(signal));
+  }).catch(unanswered(name, signal));
   if (response.ok) return response;
   const fallback = {error: `The dashboard answered ${response.status} ${response.statusText}.`};
   throw new Refusal(response.status, await response.json().catch(() => fallback));
@@ -52,7 +55,7 @@ export async function post(name, body, signal) {
 
 // Return the response. Unless the call is `quiet`, it is the user's action, whose command is shown.
 export async function call(name, body = {}, {quiet = false, signal} = {}) {
-  const response = await (await post(name, body, signal)).json().catch(unanswered(signal));
+  const response = await (await post(name, body, signal)).json().catch(unanswered(name, signal));
   if (response.command && !quiet) showCommand(response.command);
   return response;
 }

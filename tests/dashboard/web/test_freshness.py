@@ -236,3 +236,21 @@ def test_a_list_says_that_it_is_behind_and_one_slow_read_delays_no_other(ui, cli
     reads.pop().continue_()
     expect(page.get_by_role("treeitem")).to_have_text(["first", "second"])
     expect(tree).not_to_contain_text("behind")
+
+
+def test_a_save_without_an_answer_says_what_is_known_of_its_outcome(visit, tmp_path):
+    with Cluster(1, tmp_path / "cluster", links=False) as cluster:
+        cluster.start()
+        cluster.client(timeout_s=WAIT_S).put("key", "old")
+        with dashboard_of(cluster, tmp_path, "--write") as ui:
+            page = visit(ui, "keys?key=key")
+            button(page, "Edit").click()
+            page.get_by_label("New value").fill("new")
+            cluster.kill(0)
+            button(page, "Save").click()
+            expect(page.get_by_text("This attempt changed nothing.")).to_be_visible()
+            cluster.start()
+            assert cluster.client(timeout_s=WAIT_S).value("key") == "old"
+            fail(page, "put")
+            button(page, "Save").click()
+            expect(page.get_by_text("may or may not have happened")).to_be_visible()
