@@ -28,7 +28,7 @@ class Experiments:
         self._settings = settings
         self._monitor = monitor
         self._probe: Probe | None = None
-        self._gaps_s: dict[float, float] = {}
+        self._gaps: dict[float, Json] = {}
         """The longest write gap after the fault or heal at each time. It outlives its probe."""
 
     async def catalogue(self, _: Arguments) -> Json:
@@ -62,21 +62,29 @@ class Experiments:
             return None
         faults = [entry["monotonic"] for entry in timeline if entry["kind"] == "fault"]
         since = max(filter(probe.ran_at, faults), default=0)
-        return probe.json() | {"longest_gap_s": probe.longest_gap_s(since), "saw_fault": since > 0}
+        return probe.json() | {
+            "longest_gap_s": probe.longest_gap_s(since),
+            "ended_in_gap": probe.ended_in_gap(),
+            "saw_fault": since > 0,
+        }
 
     def _with_gaps(self, timeline: list[Json]) -> list[Json]:
         """Give each fault and heal that a probe has seen the longest gap until the next one."""
         kinds = {each["monotonic"]: each["kind"] for each in timeline if each["kind"] != "election"}
-        self._gaps_s = {at: self._gaps_s[at] for at in kinds if at in self._gaps_s}
+        self._gaps = {at: self._gaps[at] for at in kinds if at in self._gaps}
         for since, until in pairwise([*kinds, math.inf]):
             if self._probe is not None and self._probe.ran_at(since):
                 # An outage may outlast its heal, but what follows the next fault belongs to that.
                 cut_at = until if kinds.get(until) == "fault" else math.inf
-                self._gaps_s[since] = self._probe.longest_gap_s(since, until, cut_at)
+                self._gaps[since] = {
+                    "gap_s": self._probe.longest_gap_s(since, until, cut_at),
+                    "ended_in_gap": self._probe.ended_in_gap(until, cut_at),
+                }
         now = monotonic()
         return [
             entry
-            | {"age_s": now - entry["monotonic"], "gap_s": self._gaps_s.get(entry["monotonic"])}
+            | {"age_s": now - entry["monotonic"]}
+            | self._gaps.get(entry["monotonic"], {"gap_s": None})
             for entry in timeline
         ]
 

@@ -81,6 +81,11 @@ class Probe:
         period = times[max(bisect_right(times, since) - 1, 0) : bisect_left(times, until) + 1]
         return max((min(end, cut_at) - start for start, end in pairwise(period)), default=0)
 
+    def ended_in_gap(self, until: float = math.inf, cut_at: float = math.inf) -> bool:
+        """Return whether the run ended while writes failed, so `longest_gap_s` may be too low."""
+        last_at = self._times[-1] if self._times else self._began
+        return bool(self.error) and last_at < until and self._ended < cut_at
+
     async def stop(self) -> None:
         """Stop writing, check once more, and delete the keys."""
         self._stopping.set()

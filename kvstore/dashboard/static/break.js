@@ -112,6 +112,8 @@ function chart(probe) {
     legend());
 }
 
+const gapText = (seconds, {ended_in_gap: open}) => `${open ? "at least " : ""}${seconds.toFixed(2)} s`;
+
 function probeView() {
   const {probe} = state;
   const running = Boolean(probe?.running);
@@ -126,7 +128,7 @@ function probeView() {
       tile("Failed", number(probe.failed), h("span.dim", `${number(probe.applied_failures)} applied all the same`)),
       tile("Lost", h("span.coloured", {class: probe.lost ? "bad" : "ok"}, number(probe.lost)), h("span.dim", `of ${number(probe.checked)} read back`)),
       stalled ? tile("No write for", h("span.coloured.warn", `${probe.gap_s.toFixed(1)} s`), h("span.dim", probe.error))
-        : tile("Write gap", `${probe.longest_gap_s.toFixed(2)} s`, h("span.dim", probe.saw_fault ? "longest since the last fault" : "longest since the probe started"))),
+        : tile("Write gap", gapText(probe.longest_gap_s, probe), h("span.dim", probe.saw_fault ? "longest since the last fault" : "longest since the probe started"))),
     running && chart(probe),
     probe?.clean_up_error && h("p.note.warn", "The probe could not delete its keys (", visible(probe.clean_up_error), "). They may still be under ", name(probe.prefix), "."));
 }
@@ -135,7 +137,7 @@ function timelineView() {
   const tones = {fault: "fault", election: "lead", heal: "ok"};
   const row = (entry) => h("li",
     h("time", clock(new Date(1000 * entry.at))), h("span.badge", {class: tones[entry.kind]}, entry.kind), h("span", visible(entry.text)),
-    entry.gap_s !== null && h("span.count", `longest write gap ${entry.gap_s.toFixed(2)} s`));
+    entry.gap_s !== null && h("span.count", `longest write gap ${gapText(entry.gap_s, entry)}`));
   return state.timeline.length > 0 && h("section.card", {"aria-label": "Timeline"}, h("ol.events", state.timeline.map(row).reverse()),
     state.timeline_is_cut && h("p.dim", `Only the last ${state.timeline.length} entries are kept.`));
 }

@@ -125,3 +125,16 @@ def test_a_timeline_that_has_lost_entries_says_so(ui, running, visit):
     timeline = visit(ui, "break").get_by_label("Timeline")
     expect(timeline).to_contain_text(f"Only the last {MAX_ENTRIES} entries")
     expect(timeline.get_by_role("listitem")).to_have_count(MAX_ENTRIES)
+
+
+def test_a_gap_that_outlasts_the_probe_is_a_lower_bound(ui, fault, visit):
+    page = visit(ui, "break")
+    button(page, "Start the probe").click()
+    expect(button(page, "Stop the probe")).to_be_visible()
+    await_write(ui)
+    fault("pause infra1")
+    wait_until(lambda: probe(ui)["gap_s"] > OUTAGE_S, WAIT_S, "an outage")
+    button(page, "Stop the probe").click()
+    expect(page.get_by_label("Write gap")).to_contain_text("at least")
+    newest = page.get_by_label("Timeline").get_by_role("listitem").first
+    expect(newest).to_contain_text("longest write gap at least")
