@@ -31,7 +31,8 @@ def hold(page, call):
 
 
 def await_request(page, held):
-    wait_until(lambda: page.title() and held, WAIT_S, "the request")  # a call runs the handlers
+    # Only a call to the page runs its route handlers.
+    wait_until(lambda: bool(page.title() and held), WAIT_S, "the request")
     return held.pop(0)
 
 

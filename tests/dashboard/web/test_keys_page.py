@@ -132,7 +132,8 @@ def test_a_save_that_is_applied_after_its_timeout_is_not_blamed_on_others(
     page.get_by_label("New value").fill("mine")
     button(page, "Save").click()
     expect(button(page, "Saving…")).to_be_disabled()
-    wait_until(lambda: page.title() and held, WAIT_S, "the request")  # a call runs the handlers
+    # Only a call to the page runs its route handlers.
+    wait_until(lambda: bool(page.title() and held), WAIT_S, "the request")
     held[0].fulfill(status=504, json={"error": "timed out"})
     expect(page.get_by_role("alert")).to_have_text("timed out")
     if types_on:
