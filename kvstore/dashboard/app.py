@@ -34,7 +34,6 @@ Call = Callable[[Arguments], Awaitable[Json]]
 STATIC: Final = Path(__file__).with_name("static")
 MAX_BODY_BYTES: Final = 64 << 20
 """Largest request body. JSON needs up to six bytes per byte of a value, and a diff has two."""
-QUORUM_KNOWN_S: Final = 3.0
 _TYPES: Final = {".js": "text/javascript", ".css": "text/css", ".svg": "image/svg+xml"}
 _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
     (client.OutcomeUnknown, 504, "The change may or may not have happened. Look before you retry"),
@@ -47,6 +46,7 @@ _ERRORS: Final[tuple[tuple[type[client.ClientError], int, str], ...]] = (
 )
 _READS_OF_A_PREFIX: Final = {"children", "search", "deleted", "usage", "events"}
 """The calls whose prefix the user enters, and so can narrow."""
+_CHANGES: Final = {"put", "delete", "delete-prefix", "revoke"}
 
 
 class Dashboard:
@@ -58,8 +58,8 @@ class Dashboard:
         self._write = write
         # Polling would use up a fault such as "fail --count 1" before the user's program met it.
         observer = faults.exempt(settings) if faults else settings
-        self._store = store = Store(observer, self._has_quorum)
         self._monitor = ClusterMonitor(observer)
+        self._store = store = Store(observer, self._monitor)
         self._experiments = Experiments(faults, settings, self._monitor) if faults else None
         leases = Leases(store)
         self._reads: dict[str, Call] = {
@@ -78,6 +78,7 @@ class Dashboard:
             "put-command": edits.put_command,
             "delete-command": edits.delete_command,
             "leases": leases.page,
+            "count-leased": leases.count,
             "usage": self._usage,
         }
         self._writes: dict[str, Call] = {
@@ -109,10 +110,6 @@ class Dashboard:
         await self._monitor.close()
         await self._store.close()
 
-    def _has_quorum(self) -> bool:
-        state = self._monitor.recent(QUORUM_KNOWN_S)
-        return state is None or state.quorum
-
     async def _session(self, _: Arguments) -> Json:
         return {
             "write": self._write,
@@ -127,7 +124,7 @@ class Dashboard:
         problems = [self._advise(problem) for problem in state.problems]
         if self._experiments:
             problems = await self._experiments.advise(problems)
-        return asdict(replace(state, problems=problems))
+        return asdict(replace(state, problems=problems)) | {"restores": self._monitor.restores}
 
     async def _usage(self, arguments: Arguments) -> Json:
         prefix = arguments.data("prefix")
@@ -192,6 +189,8 @@ def _refusal(error: client.ClientError, call: str) -> Refused:
     message = f"{advice} ({reason_of(error)})."
     if isinstance(error, client.PermissionDenied) and call in _READS_OF_A_PREFIX:
         message += " Enter a prefix that this user may read."
+    if isinstance(error, client.Unavailable) and call in _CHANGES:
+        message += " This attempt changed nothing."
     return Refused(status, message)
 
 

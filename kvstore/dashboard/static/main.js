@@ -1,6 +1,6 @@
 // The frame: navigation, keyboard shortcuts, the last command, and polling the cluster.
 
-import {app, call} from "./api.js";
+import {app, call, keepPinging} from "./api.js";
 import * as breakIt from "./break.js";
 import * as cluster from "./cluster.js";
 import {draw, h, mount} from "./dom.js";
@@ -13,7 +13,8 @@ import {visible} from "./text.js";
 import {button, closeDialog, command, dialog, dialogView} from "./widgets.js";
 
 const POLL_MS = 1000;
-// A page has title and view(), and may have enter(parameters), leave() and tick().
+// A page has title and view(), and may have enter(parameters), leave(), tick() and restored().
+// After a restore the same revisions name other changes, so every page gives up what it has read.
 const pages = {cluster, keys, live, leases, space, break: breakIt};
 let shown = null;
 
@@ -83,7 +84,7 @@ function view() {
       h("span.brand", h("img", {src: "/static/icon.svg", alt: "", width: 22, height: 22}), "kvstore"),
       h("nav", {"aria-label": "Pages"}, offered().map(tab)),
       h("div.row.end",
-        app.cluster && shown !== "cluster" && h("a.health", {href: address("cluster"), class: cluster.tone()}, visible(app.cluster.summary)),
+        app.cluster && shown !== "cluster" && h("a.health", {href: address("cluster"), class: cluster.tone()}, cluster.summary()),
         session?.user && h("span.badge", {title: "The user of this dashboard"}, visible(session.user)),
         session && !session.write && h("span.badge", {title: "Start kvstore ui with --write to allow changes"}, "read-only"),
         button("?", showShortcuts, {"aria-label": "Keyboard shortcuts", class: "round"}))),
@@ -104,7 +105,9 @@ async function poll() {
       navigate();
     }
     if (!document.hidden) {
+      const before = app.cluster;
       app.cluster = await call("cluster");
+      if (before && before.restores !== app.cluster.restores) for (const page of Object.values(pages)) page.restored?.();
       app.disconnected = "";
       cluster.record(app.cluster);
       pages[shown].tick?.();
@@ -123,3 +126,4 @@ addEventListener("hashchange", (event) => {
 addEventListener("keydown", onKey);
 mount(view);
 poll();
+keepPinging();

@@ -1,11 +1,14 @@
 """What a page has read follows the store, or says that it is old."""
 
+import signal
+
 import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Put
 from kvstore.dashboard.keys import ROWS
 from kvstore.testing import Cluster, User
+from kvstore.testing.launch.processes import wait_until
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.web.dashboards import ON_ONE_SERVER, button, dashboard_of
 
@@ -18,6 +21,24 @@ def hide(page):
 def fail(page, *calls):
     for name in calls:
         page.route(f"**/api/{name}", lambda request: request.abort())
+
+
+def hold(page, call):
+    """Leave the page's requests for a call unanswered. Return the list that collects them."""
+    held = []
+    page.route(f"**/api/{call}", lambda request: held.append(request))
+    return held
+
+
+def await_request(page, held):
+    # Only a call to the page runs its route handlers.
+    wait_until(lambda: bool(page.title() and held), WAIT_S, "the request")
+    return held.pop(0)
+
+
+def await_responses(page, call, count):
+    for _ in range(count):
+        page.wait_for_event("response", lambda response: response.url.endswith(f"/api/{call}"))
 
 
 @pytest.fixture(scope="module")
@@ -156,3 +177,81 @@ def test_keys_are_refreshed_although_the_members_report_no_progress(ui, client, 
     expect(page.get_by_text("There are no keys yet.")).to_be_visible()
     client.put("key", "")
     expect(page.get_by_role("treeitem")).to_have_text(["key"])
+
+
+@ON_ONE_SERVER
+def test_a_hung_dashboard_is_reported_until_it_answers_again(ui, client, visit):
+    page = visit(ui, "live")
+    events, health = page.get_by_label("Events"), page.locator("header .health")
+    expect(events).to_contain_text("Watching")
+    expect(health).to_contain_class("ok")
+    ui.process.send_signal(signal.SIGSTOP)
+    try:
+        expect(page.locator(".banner")).to_contain_text("process does not answer")
+        expect(events).to_contain_text("Not watching")
+        expect(health).to_contain_text("Last known: 1 of 1")
+        expect(health).to_contain_class("bad")
+        client.put("meanwhile", "")
+    finally:
+        ui.process.send_signal(signal.SIGCONT)
+    expect(page.locator(".banner")).to_have_count(0)
+    expect(events.get_by_role("link")).to_have_text(["meanwhile"])
+
+
+@ON_ONE_SERVER
+def test_slow_calls_are_not_taken_for_a_hung_dashboard(ui, client, visit):
+    client.put("found", "")
+    page = visit(ui, "keys")
+    searches, polls = hold(page, "search"), hold(page, "cluster")
+    page.get_by_label("Search").fill("found")
+    search, poll = await_request(page, searches), await_request(page, polls)
+    await_responses(page, "session", 7)  # a second apart, so longer than the page bears silence
+    assert page.locator(".banner").count() == 0
+    search.continue_()
+    poll.continue_()
+    expect(page.get_by_role("treeitem")).to_have_text(["found"])
+
+
+@ON_ONE_SERVER
+@pytest.mark.parametrize("fails", [False, True])
+def test_a_list_says_that_it_is_behind_and_one_slow_read_delays_no_other(ui, client, visit, fails):
+    page = visit(ui, "keys")
+    tree = page.get_by_label("Tree")
+    expect(tree).to_contain_text("There are no keys yet.")
+    await_responses(page, "cluster", 2)
+    reads = hold(page, "children")
+    revision = client.put("first", "").header.revision
+    slow = await_request(page, reads)
+    expect(tree).to_contain_text(f"behind: the store is at {revision:,}")
+    await_responses(page, "cluster", 2)
+    response = slow.fetch()
+    client.put("second", "")
+    if fails:
+        slow.fulfill(status=503, json={"error": "timed out"})
+    else:
+        slow.fulfill(response=response)
+    for _ in range(20):  # polls, which a busy machine slows down as it does the reads
+        if not reads:
+            await_responses(page, "cluster", 1)
+    assert reads
+    reads.pop().continue_()
+    expect(page.get_by_role("treeitem")).to_have_text(["first", "second"])
+    expect(tree).not_to_contain_text("behind")
+
+
+def test_a_save_without_an_answer_says_what_is_known_of_its_outcome(visit, tmp_path):
+    with Cluster(1, tmp_path / "cluster", links=False) as cluster:
+        cluster.start()
+        cluster.client(timeout_s=WAIT_S).put("key", "old")
+        with dashboard_of(cluster, tmp_path, "--write") as ui:
+            page = visit(ui, "keys?key=key")
+            button(page, "Edit").click()
+            page.get_by_label("New value").fill("new")
+            cluster.kill(0)
+            button(page, "Save").click()
+            expect(page.get_by_text("This attempt changed nothing.")).to_be_visible()
+            cluster.start()
+            assert cluster.client(timeout_s=WAIT_S).value("key") == "old"
+            fail(page, "put")
+            button(page, "Save").click()
+            expect(page.get_by_text("may or may not have happened")).to_be_visible()
