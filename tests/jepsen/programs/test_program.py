@@ -22,6 +22,8 @@ from tests.jepsen.commands import ENVIRONMENT, HANG_S, chaos, chaos_here, start
 SMALL = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.1")
 ONE_LONG_PAUSE = "--loop --pause-seconds=3 --fault-seconds=4"
 SERVICE = ("--", "sh", "-c", "while :; do etcdctl put alive $KVSTORE_COPY; sleep 0.2; done")
+SHARED = [name for name in CATALOGUE if name in ALL_FAULTS]
+"""The faults that both chaos and ``kvstore fault`` have."""
 
 
 def leaked_processes(directory):
@@ -41,9 +43,8 @@ def marked(directory, **variables):
 
 
 def test_the_catalogues_names_work_in_chaos_and_only_rollback_is_never_a_default():
-    drawn = set(CATALOGUE) - {"lag"}
-    assert drawn <= set(ALL_FAULTS)
-    assert drawn - {*PROGRAM_MIX, *FAULTS} == {"rollback"}
+    assert set(CATALOGUE) - set(SHARED) == {"lag"}
+    assert set(SHARED) - {*PROGRAM_MIX, *FAULTS} == {"rollback"}
 
 
 def test_a_seed_fixes_the_schedule_and_every_kind_comes_before_any_repeats():
@@ -298,10 +299,10 @@ def test_the_whole_catalogue_hits_a_program_on_etcd(tmp_path):
             time.sleep(0.1)
     """
     etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
-    drawn = itertools.islice(schedule.steps(1, list(CATALOGUE), 0.5, 1), 2 * len(CATALOGUE))
+    drawn = itertools.islice(schedule.steps(1, SHARED, 0.5, 1), 2 * len(SHARED))
     steps = ",".join(f"{each.name}@{each.number}" for each in drawn)
-    options = [f"--binary={etcd}", "--user=app:secret", f"--faults={','.join(CATALOGUE)}"]
+    options = [f"--binary={etcd}", "--user=app:secret", f"--faults={','.join(SHARED)}"]
     options += ["--seed=1", f"--steps={steps}", "--fault-seconds=0.5", "--check=etcdctl get a"]
     code, output = chaos_here(tmp_path, *options, "--", sys.executable, "-c", program)
     assert code == 0, output
-    assert f"of {len(CATALOGUE)} kinds" in output
+    assert f"of {len(SHARED)} kinds" in output
