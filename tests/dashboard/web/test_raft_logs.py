@@ -15,7 +15,7 @@ from tests.harness.ports import free_base_port
 def test_an_isolated_leaders_entry_is_replaced_and_keys_need_permission(visit, tmp_path):
     base = free_base_port()
     flags = (f"--base-port={base}", "--faults", "--flags=--election-timeout=3000")
-    with started(tmp_path, "local", *flags) as ui:
+    with started(tmp_path, "local", f"--data-dir={tmp_path / 'data'}", *flags) as ui:
         page = visit(ui, "break", viewport={"width": 1200, "height": 1400})
         logs, health = page.get_by_label("Raft logs"), page.locator("header .health")
         expect(health).to_contain_text(re.compile("3 of 3.* leads"))
