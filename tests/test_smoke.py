@@ -58,8 +58,8 @@ def test_the_dashboard_reads_and_writes_for_the_holder_of_its_token(etcd, tmp_pa
         assert ui.call("cluster")["summary"].startswith("1 of 1 member serves")
         eventually(lambda: "two members" in ui.call("cluster")["comparison"]["text"])
         assert [(row["key"], row["count"]) for row in ui.call("children")["rows"]] == [("app/", 1)]
-        ui.call("put", key="app/key", value="new", expected=revision)
-        ui.call("put", 409, key="app/key", value="late", expected=revision)
+        ui.call("put", key="app/key", value="new", expected=revision, seen="old")
+        ui.call("put", 409, key="app/key", value="late", expected=revision, seen="old")
         assert [row["version"] for row in ui.call("versions", key="app/key")["rows"]] == [2, 1]
     assert client.value("app/key") == "new"
 

@@ -11,7 +11,7 @@ from jepsen.chaos import interrupts
 from jepsen.report import junit
 from kvstore.testing import wait_until
 from tests.jepsen.commands import HANG_S, start
-from tests.jepsen.programs.test_program import SERVICE, SMALL, leaked_processes, marked
+from tests.jepsen.small_runs import SERVICE, SMALL, leaked_processes, marked
 
 
 def interrupted(directory, cue, *words):

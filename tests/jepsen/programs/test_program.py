@@ -7,7 +7,6 @@ import shlex
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -18,28 +17,11 @@ from kvstore.testing import wait_until
 from kvstore.testing.kinds.catalogue import CATALOGUE
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.commands import ENVIRONMENT, HANG_S, chaos, chaos_here, start
+from tests.jepsen.small_runs import SERVICE, SMALL, leaked_processes, marked
 
-SMALL = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.1")
 ONE_LONG_PAUSE = "--loop --pause-seconds=3 --fault-seconds=4"
-SERVICE = ("--", "sh", "-c", "while :; do etcdctl put alive $KVSTORE_COPY; sleep 0.2; done")
 SHARED = [name for name in CATALOGUE if name in ALL_FAULTS]
 """The faults that both chaos and ``kvstore fault`` have."""
-
-
-def leaked_processes(directory):
-    """Return the processes that inherited a run's marker."""
-    marker, found = f"RUN_MARKER={directory}".encode(), []
-    for path in Path("/proc").glob("[0-9]*/environ"):
-        try:
-            if marker in path.read_bytes().split(b"\0"):
-                found.append(path.with_name("cmdline").read_bytes())
-        except OSError:
-            continue
-    return found
-
-
-def marked(directory, **variables):
-    return {"env": {**ENVIRONMENT, "RUN_MARKER": str(directory), **variables}}
 
 
 def test_the_catalogues_names_work_in_chaos_and_only_rollback_is_never_a_default():
