@@ -28,7 +28,7 @@ source() { record source "$@"; }
 .() { record source "$@"; }
 cd() { record cd "$@"; }
 """
-FILES = ("backup.db", "certs/server.crt", "certs/peer.crt")
+FILES = ("backup.db", "certs/server.crt", "certs/peer.crt", ".kvstore/local/infra1.log")
 """Files that some blocks need. In the manual, an earlier block creates them."""
 PROGRAM_BY_PATH = re.compile(r"^(?:\w+=\S+ )*(?:~/)?([\w.][\w.-]*/[\w./-]+) ", re.MULTILINE)
 PAGES = [
@@ -52,7 +52,7 @@ def effects(shell, text, home):
     """Return what a shell prints, and the calls and variables that it makes of `text`."""
     home.mkdir()
     for name in FILES:
-        (home / name).parent.mkdir(exist_ok=True)
+        (home / name).parent.mkdir(parents=True, exist_ok=True)
         (home / name).touch()
     for name in PROGRAM_BY_PATH.findall(text):
         (home / name).parent.mkdir(parents=True, exist_ok=True)
