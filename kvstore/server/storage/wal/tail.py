@@ -47,14 +47,18 @@ class Tail:
         if not paths:
             raise WalNotInitialised(str(self._directory))
         log, self._log = self._log, Replay()  # an error must not leave it half read
-        if not self._continues(log, paths[-1]):
+        if not (self._continues(log, paths[-1]) and self._is_enough(log, paths)):
             for first in reversed(range(len(paths))):
                 log = self._replay(paths[first:])
-                if len(log.entries) >= self._count or log.snapshot_index:
+                if self._is_enough(log, paths):
                     break
-                if log.base_index > log.segments[0].header.last_index:
-                    break  # `KEPT_BYTES` is reached
         self._log = log
+
+    def _is_enough(self, log: Replay, paths: list[str]) -> bool:
+        """Return whether older segments would add nothing. Discarded entries can change that."""
+        first = log.segments[0]
+        is_trimmed = log.base_index > first.header.last_index  # by a snapshot, or by `KEPT_BYTES`
+        return len(log.entries) >= self._count or is_trimmed or first.path == paths[0]
 
     def _continues(self, log: Replay, path: str) -> bool:
         """Add the new frames to a log. Return False if it is not the one in this file."""

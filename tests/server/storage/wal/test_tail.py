@@ -5,7 +5,7 @@ import threading
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvstore.server.storage.errors import WalCorrupt, WalNotInitialised
@@ -30,6 +30,7 @@ def written(directory, count, size=50):
 
 
 @given(steps, st.integers(1, 12))
+@example([(0, added, False) for added in (1, 1, 1, 3, 5, 1, 5)] + [(0, 1, True), (2, 1, True)], 1)
 def test_each_read_has_the_last_entries_of_the_present_log(tmp_path_factory, steps, count):
     directory, log = tmp_path_factory.mktemp("wal"), []
     wal, tail = Wal.create(directory, METADATA, segment_bytes=1024), Tail(directory, count)
