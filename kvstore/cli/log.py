@@ -59,8 +59,8 @@ def _cluster_directory() -> Path:
                 raise LocalError(f"there are clusters in {paths}: choose with --data-dir")
             return stopped[0]
     raise LocalError(
-        f"there is no cluster in {lookup.DEFAULT_ROOT}, here or above: pass --data-dir."
-        " For the changes of a key, use kvstore history"
+        f"there is no cluster in {lookup.DEFAULT_ROOT} of this folder or its parents:"
+        " pass --data-dir. For the changes of a key, use kvstore history"
     )
 
 

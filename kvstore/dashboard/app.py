@@ -88,7 +88,7 @@ class Dashboard:
             "revoke": leases.revoke,
         }
         if faults:
-            self._reads["logs"] = partial(logs.page, faults, store)
+            self._reads["logs"] = logs.RaftLogs(faults, store).page
         if experiments := self._experiments:
             self._reads |= {"faults": experiments.state, "catalogue": experiments.catalogue}
             self._writes |= {"fault": experiments.inject, "probe": experiments.switch_probe}

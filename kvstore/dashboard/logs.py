@@ -3,7 +3,7 @@
 import asyncio
 from typing import Final
 
-from kvstore.client import ClientError
+from kvstore.client import ClientError, Unavailable
 from kvstore.dashboard.arguments import Arguments, Json
 from kvstore.dashboard.catalogue import Faults
 from kvstore.dashboard.store import Store
@@ -11,12 +11,22 @@ from kvstore.dashboard.store import Store
 _PERMISSION_S: Final = 0.5
 
 
-async def page(faults: Faults, store: Store, _: Arguments) -> Json:
+class RaftLogs:
     """The logs come from files, so their keys are shown only to a user who may read all keys."""
-    try:
-        async with asyncio.timeout(_PERMISSION_S):
-            await store.get(b"", prefix=True, count_only=True, serializable=True)
-        shows_keys = True
-    except ClientError, TimeoutError:
-        shows_keys = False
-    return await asyncio.to_thread(faults.logs, shows_keys) | {"shows_keys": shows_keys}
+
+    def __init__(self, faults: Faults, store: Store) -> None:
+        self._faults = faults
+        self._store = store
+        self._shows_keys = False
+
+    async def page(self, _: Arguments) -> Json:
+        try:
+            async with asyncio.timeout(_PERMISSION_S):
+                await self._store.get(b"", prefix=True, count_only=True, serializable=True)
+            self._shows_keys = True
+        except Unavailable, TimeoutError:
+            pass  # the last answer stands, because faults are what this page is for
+        except ClientError:
+            self._shows_keys = False
+        shows_keys = self._shows_keys
+        return await asyncio.to_thread(self._faults.logs, shows_keys) | {"shows_keys": shows_keys}

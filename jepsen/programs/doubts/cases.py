@@ -42,7 +42,7 @@ class Risk(IntEnum):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Case:
-    """What one fault did to a process.
+    """The effect of one fault on a process.
 
     Attributes:
         text: what happened, as a clause.

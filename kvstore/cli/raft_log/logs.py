@@ -21,7 +21,7 @@ from raft import Entry, SnapshotMeta, untagged
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """What a log has at one index. Without a `term`, `text` says why no entry is shown."""
+    """One index of one log. Without a `term`, `text` says why no entry is shown."""
 
     text: str = ""
     term: int = 0

@@ -78,7 +78,7 @@ def _distances(
     """Return the distance of each row that is near a clue."""
     faults = [fault for fault in outcome.recording.faults if fault.effect]
     links = Links(rows)
-    # What happens before the first fault also happens in runs that pass.
+    # Events before the first fault also occur in runs that pass.
     first_fault = bisect_left(rows, faults[0].start if faults else 0, key=_time)
     symptoms = [*_gone_wrong(rows, faults), *_outdated(rows)]
     clues = [

@@ -6,6 +6,7 @@ import re
 from playwright.sync_api import expect
 
 from kvstore.client import Client, ClientError
+from kvstore.testing import wait_until
 from kvstore.testing.access.security import User, enable_auth
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.web.dashboards import started
@@ -41,3 +42,20 @@ def test_an_isolated_leaders_entry_is_replaced_and_keys_need_permission(visit, t
         for label in ("Term", "Committed", "Applied"):
             expect(page.locator(f"td[data-label={label}]")).to_have_count(3)
         expect(page.locator("td[data-label=Applied]").first).to_have_text(re.compile(r"^\d+$"))
+
+
+def test_keys_stay_shown_in_an_outage_and_hidden_from_a_restricted_user(tmp_path):
+    base, data = free_base_port(), f"--data-dir={tmp_path / 'data'}"
+    with started(tmp_path, "local", f"--base-port={base}", "--size=1", data) as ui:
+        with Client(f"127.0.0.1:{base}", timeout_s=WAIT_S) as client:
+            client.put("private", "")
+            wait_until(lambda: "put private" in str(ui.call("logs")), WAIT_S, "the key")
+            ui.call("fault", name="pause", member="infra1")
+            assert "put private" in str(ui.call("logs"))
+            ui.call("fault", name="heal")
+            enable_auth(client.call, {"root": User("secret"), "ann": User("pw", read="public/")})
+        (tmp_path / "ann").mkdir()
+        with started(tmp_path / "ann", "ui", "--write", "--user=ann:pw", data) as restricted:
+            restricted.call("children", prefix="public/")  # the login has worked
+            shown = str(restricted.call("logs"))
+            assert "'put'" in shown and "private" not in shown

@@ -46,7 +46,7 @@ def test_an_unfenced_write_is_shrunk_to_its_fault_and_shown():
         r'lost the lock "billing", but .* it wrote "orders" at revision \d+\. By then w\d held it'
     )
     assert re.search(late, text)
-    assert len(text.splitlines()) < 45
+    assert len(text.splitlines()) < 38
     report = Path(re.search("report: (.*)", text)[1]).read_text()
     assert "<b>write-without-lock</b>" in report
     assert "Put &quot;orders&quot; = " in report
