@@ -48,11 +48,11 @@ def main() -> int:
 
         return power(words[1:])
     if words[:1] == ["sim"]:
-        from jepsen.sim.cli import main as sim
+        from jepsen.simulator.cli import main as sim
 
         return sim(words[1:])
     if words[:1] == ["check"]:
-        from jepsen.check import main as check
+        from jepsen.cli.check import main as check
 
         return check(words[1:])
     if words[:1] == ["soak"]:

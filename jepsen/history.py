@@ -28,8 +28,8 @@ from typing import Any
 
 import grpc
 
+from kvstore.cluster.recording.records import Fault, Sample
 from kvstore.system.files import atomic_write
-from kvstore.testing.recording.records import Fault, Sample
 
 
 class Outcome(StrEnum):

@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from jepsen.history import Op
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 MAX_FINDINGS: Final = 20
 """Findings kept of each kind, so that a frequent kind hides no other. All are counted."""

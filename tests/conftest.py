@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 from hypothesis import HealthCheck, settings
 
+from kvstore.cluster.processes import launch
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 from kvstore.testing.fixtures.lifetimes import Pool
-from kvstore.testing.launch import processes
 from tests.harness.launcher import Launcher
 
 pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "skips", "selection", "shards")]
@@ -39,11 +39,11 @@ settings.register_profile("thorough", settings.get_profile("quick"), max_example
 settings.load_profile("quick")
 FIRST = (
     "simulated_cluster/test_recorded_seeds.py",
-    "jepsen/chaos/test_chaos.py",
+    "jepsen/rounds/test_chaos.py",
     "client/test_faults.py",
     "kube/test_apiserver.py",
     "package/test_installed.py",
-    "jepsen/programs/test_strict.py",
+    "kvstore/testing/chaos/test_strict.py",
     "testing/checks/test_checks.py",
     "kube/test_sweep.py",
     "testing/simulation/test_search.py",
@@ -99,7 +99,7 @@ def _place_in_run(item: pytest.Item) -> tuple[int, int]:
 def launcher() -> Iterator[Launcher]:
     """Fork the members of every `kvstore.testing.Cluster`."""
     with contextlib.closing(Launcher()) as launcher, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(processes, "ProcessGroup", launcher)
+        patch.setattr(launch, "ProcessGroup", launcher)
         yield launcher
 
 

@@ -15,7 +15,7 @@ from jepsen.history import CallCount, CallError, Op, Outcome, Record
 from jepsen.verdict import MAX_FINDINGS, Finding, Findings, Verdict
 from kvstore.api import errors
 from kvstore.api.errors import Code
-from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
+from kvstore.cluster.recording.records import NS_PER_S, Fault, Validity
 
 CHECKER: Final = "calls"
 UNEXPLAINED: Final = "unexplained error"

@@ -10,7 +10,7 @@ from itertools import accumulate
 from typing import Final, NamedTuple
 
 from jepsen.history import Op, Outcome, Record
-from kvstore.testing.recording.records import Fault
+from kvstore.cluster.recording.records import Fault
 
 FOREVER: Final = 1 << 62
 

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "durability"
 FINAL_READER: Final = -1

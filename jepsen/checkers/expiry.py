@@ -15,7 +15,7 @@ from typing import Final
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 EXPIRY: Final = "expiry"
 TTL_S: Final = 2

@@ -21,7 +21,7 @@ from typing import Final
 
 from kvstore.api import errors
 from kvstore.api.errors import Code, Status
-from kvstore.testing.access.rpc_errors import STALE_TOKEN
+from kvstore.cluster.credentials.rpc_errors import STALE_TOKEN
 
 LIMITS: Final = {
     "max-request-bytes": (errors.REQUEST_TOO_LARGE.message, "received message larger than max"),

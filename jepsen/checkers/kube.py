@@ -31,7 +31,7 @@ from jepsen.checkers.revisions import real_time
 from jepsen.checkers.watch import DELETE, PUT, Event, KnownWrite, Reference
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "kube"
 LAST: Final = "~last"

@@ -31,7 +31,7 @@ from typing import Any, Final, NamedTuple
 
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "linearizable"
 BUDGET: Final = 2_000_000

@@ -11,7 +11,7 @@ from typing import Final
 from jepsen.checkers.revisions import real_time
 from jepsen.history import Op
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "monotonic"
 

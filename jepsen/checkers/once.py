@@ -16,7 +16,7 @@ from typing import Final
 
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "burst"
 

@@ -30,7 +30,7 @@ from typing import Final, NamedTuple
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 LOCK_SERVICE: Final = "lock-service"
 ELECTION: Final = "election"

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from jepsen.checkers.revisions import real_time
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "ranges"
 KEYS: Final = 2400

@@ -19,14 +19,14 @@ from google.protobuf.message import Message
 
 from jepsen.checkers import explanations
 from jepsen.checkers.leases import NS_PER_S
-from jepsen.checkers.model import Model
 from jepsen.history import Op, Outcome
+from jepsen.model.kv import Model
 from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.api import errors
 from kvstore.api.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, Code
+from kvstore.cluster.recording.records import Validity
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.testing.recording.records import Validity
 
 REQUESTS: Final = "requests"
 KINDS: Final[dict[str, Any]] = {

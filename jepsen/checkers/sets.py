@@ -12,7 +12,7 @@ from typing import Any, Final
 from jepsen.checkers.bank import TooManyChoices, lost_transfers
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 SET: Final = "set"
 BANK: Final = "bank"

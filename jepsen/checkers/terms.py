@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from jepsen.history import Record
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Fault, Sample
+from kvstore.cluster.recording.records import Fault, Sample
 
 CHECKER: Final = "terms"
 _NOBODY: Final = "0"

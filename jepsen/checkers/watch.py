@@ -38,7 +38,7 @@ from typing import Any, Final, NamedTuple
 from jepsen.checkers.compactions import Compaction, Compactions
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "watch"
 PUT: Final = "PUT"

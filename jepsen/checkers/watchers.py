@@ -16,7 +16,7 @@ from jepsen.checkers import watch
 from jepsen.checkers.compactions import Compaction, Compactions
 from jepsen.history import Op
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 CHECKER: Final = "watchers"
 

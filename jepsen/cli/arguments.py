@@ -3,18 +3,18 @@
 import argparse
 from collections.abc import Mapping, Sequence
 
-from jepsen.chaos import options as server_options
-from jepsen.chaos.faults import (
+from jepsen.cli import server_options
+from jepsen.cli.server_command import TERMS
+from jepsen.workloads import ALL_WORKLOADS
+from kvstore.cli.chaos import program_options
+from kvstore.cli.parser import Parser
+from kvstore.nemesis.faults import (
     ALL_FAULTS,
     FOR_CONTROLLERS,
     FOR_PROGRAMS,
     KUBERNETES_MIX,
     PROGRAM_MIX,
 )
-from jepsen.chaos.server_command import TERMS
-from jepsen.programs import options as program_options
-from jepsen.workloads import ALL_WORKLOADS
-from kvstore.cli.parser import Parser
 
 
 def _described(kinds: Mapping[str, type]) -> str:

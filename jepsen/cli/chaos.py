@@ -10,20 +10,21 @@ from collections.abc import Sequence
 from difflib import get_close_matches
 from pathlib import Path
 
-from jepsen.chaos import interrupts, server_command
-from jepsen.chaos.invocation import REPORT, Invocation, UsageError
-from jepsen.chaos.runner import HISTORY, NotStarted
+from jepsen.cli import server_command
 from jepsen.cli.arguments import parse
 from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.launch import program
 from jepsen.mutants.registry import mutants
-from jepsen.programs import command as program_command
-from jepsen.report import junit
+from jepsen.runner import HISTORY, NotStarted
+from kvstore.cli.chaos import program_command
+from kvstore.cli.chaos.invocation import REPORT, Invocation, UsageError
+from kvstore.cluster.processes.launch import PROGRAM, NotInTime
+from kvstore.cluster.proxies.links import namespaces
+from kvstore.cluster.recording.file import FILE_NAME
+from kvstore.cluster.recording.records import Validity
+from kvstore.nemesis import interrupts
 from kvstore.system.stop_signals import EXIT_BY_SIGNAL
-from kvstore.testing.launch.processes import PROGRAM, NotInTime
-from kvstore.testing.net import namespaces
-from kvstore.testing.recording.file import FILE_NAME
-from kvstore.testing.recording.records import Validity
+from kvstore.testing.report import junit
 
 EXIT_CODES = {Validity.VALID: 0, Validity.INVALID: 1, Validity.UNKNOWN: 3}
 

@@ -8,10 +8,10 @@ from typing import Final
 from jepsen.episodes import faults, outcomes
 from jepsen.episodes.draws import KINDS, leases, operations, users, watches
 from jepsen.episodes.draws.base import Draws, RequestKind
-from jepsen.episodes.model.state import EVERYTHING
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.session import Session
 from jepsen.episodes.survey import await_expiries, read_back, survey
+from jepsen.model.state import EVERYTHING
 
 _SET_UP: Final = (15, 70)
 """The fewest and the most requests of a set-up."""

@@ -11,14 +11,14 @@ from functools import partial
 from random import Random
 from typing import Final, NamedTuple
 
-from jepsen.chaos.faults import changes, lagging
-from jepsen.chaos.faults.base import EXIT_S, RECOVERY_S, Done, runs_kvstore, starter
-from jepsen.chaos.faults.processes import GRACEFUL
 from jepsen.episodes import outcomes, transport
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.session import Session
+from kvstore.cluster.members import membership, probes
+from kvstore.nemesis.faults import changes, lagging
+from kvstore.nemesis.faults.base import EXIT_S, RECOVERY_S, Done, runs_kvstore, starter
+from kvstore.nemesis.faults.processes import GRACEFUL
 from kvstore.pb import rpc_pb2
-from kvstore.testing.members import membership, probes
 
 type Script = Callable[[Session, int, Random], Iterator[None]]
 _BATCH: Final = 500

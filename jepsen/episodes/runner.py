@@ -25,18 +25,19 @@ from typing import Any, Final, TypeGuard
 
 import grpc
 
-from jepsen.chaos import interrupts, tuning
-from jepsen.chaos.final_checks import crash_in
-from jepsen.chaos.nemesis import NotStarted, start_cluster
 from jepsen.episodes import faults, outcomes, steps
 from jepsen.episodes.episode import Episode, fault_of
-from jepsen.episodes.model.state import Limits
 from jepsen.episodes.outcomes import Stopped, Unanswered, Violation
 from jepsen.episodes.session import Session, Tally
+from jepsen.model.state import Limits
+from jepsen.rounds.final_checks import crash_in
 from jepsen.verdict import Finding, Verdict
-from kvstore.testing import Cluster, MemberEnded, NotInTime
-from kvstore.testing.access.security import ROOT
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.credentials.security import ROOT
+from kvstore.cluster.processes.launch import MemberEnded, NotInTime
+from kvstore.cluster.recording.records import Validity
+from kvstore.nemesis import interrupts, tuning
+from kvstore.nemesis.driver import NotStarted, start_cluster
 from kvstore.text.words import count
 
 CHECKER: Final = "episodes"

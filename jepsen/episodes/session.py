@@ -10,25 +10,25 @@ from typing import Any, Final, NoReturn
 
 import grpc
 
-from jepsen.chaos import tuning
-from jepsen.chaos.faults.base import RECOVERY_S, runs_kvstore
 from jepsen.checkers.explanations import by_fault
 from jepsen.checkers.requests import difference, to_json
 from jepsen.episodes import outcomes, steps, transport
-from jepsen.episodes.model import RULES, access, keys, queues
-from jepsen.episodes.model.rule import Refused, Wrong
-from jepsen.episodes.model.state import Limits, State, User
 from jepsen.episodes.outcomes import Stopped, Unanswered, Violation
 from jepsen.episodes.transport import Route
+from jepsen.model import RULES, access, keys, queues
+from jepsen.model.rule import Refused, Wrong
+from jepsen.model.state import Limits, State, User
 from kvstore.api import errors
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.api.rpcs import find_rpc
+from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.credentials.rpc_errors import STALE_TOKEN
+from kvstore.cluster.credentials.security import ROOT
+from kvstore.cluster.members import probes
+from kvstore.cluster.processes.launch import POLL_S
+from kvstore.nemesis import tuning
+from kvstore.nemesis.faults.base import RECOVERY_S, runs_kvstore
 from kvstore.pb import rpc_pb2
-from kvstore.testing import Cluster
-from kvstore.testing.access.rpc_errors import STALE_TOKEN
-from kvstore.testing.access.security import ROOT
-from kvstore.testing.launch.processes import POLL_S
-from kvstore.testing.members import probes
 
 ATTEMPTS: Final = 3
 """How often a call is sent if its token is stale, or if it is a read that gets no answer."""

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 from google.protobuf.message import Message
 
-from jepsen.checkers.model import contains
+from jepsen.model.kv import contains
 from kvstore.pb import rpc_pb2
 from kvstore.text.words import count
 

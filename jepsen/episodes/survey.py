@@ -10,15 +10,15 @@ from typing import Final
 import grpc
 
 from jepsen.episodes import outcomes, transport
-from jepsen.episodes.model import leases
-from jepsen.episodes.model.state import EVERYTHING
 from jepsen.episodes.outcomes import Stopped, Violation
 from jepsen.episodes.session import ATTEMPTS, Session
 from jepsen.episodes.transport import Route
 from jepsen.episodes.watches import Watches
+from jepsen.model import leases
+from jepsen.model.state import EVERYTHING
 from kvstore.api.errors import EtcdError
+from kvstore.cluster.credentials.security import ROOT
 from kvstore.pb import rpc_pb2
-from kvstore.testing.access.security import ROOT
 
 _POLL_S: Final = 0.05
 _LATE_S: Final = 10.0

@@ -16,10 +16,10 @@ from jepsen.episodes.outcomes import WRONG_ANSWER, Violation
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import Rpcs
+from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.members import probes
 from kvstore.pb.rpc_pb2 import RangeResponse, SnapshotResponse
 from kvstore.server.gateway.routes import ROUTES
-from kvstore.testing import Cluster
-from kvstore.testing.members import probes
 
 CALL_S: Final = 10.0
 """Timeout of a call. It exceeds the server's own."""

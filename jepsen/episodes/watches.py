@@ -11,20 +11,20 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NoReturn
 
-from jepsen.chaos.client import PROGRESS
-from jepsen.chaos.faults.base import runs_kvstore
-from jepsen.checkers.model import contains
 from jepsen.checkers.requests import difference, to_json
 from jepsen.episodes import outcomes
-from jepsen.episodes.model import access
 from jepsen.episodes.outcomes import Stopped, Violation
 from jepsen.episodes.session import Session, denials
 from jepsen.episodes.transport import CALL_S, Route, WatchStream
+from jepsen.model import access
+from jepsen.model.kv import contains
+from jepsen.rounds.client import PROGRESS
 from kvstore.api import errors
 from kvstore.api.errors import Status
+from kvstore.cluster.credentials.security import ROOT
+from kvstore.nemesis.faults.base import runs_kvstore
 from kvstore.pb.kv_pb2 import Event
 from kvstore.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
-from kvstore.testing.access.security import ROOT
 
 RPC: Final = "Watch/Watch"
 _POLL_S: Final = 0.1

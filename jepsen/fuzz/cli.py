@@ -19,7 +19,7 @@ from typing import Final
 from jepsen.commands import end
 from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.table import MODULE_OF, TARGETS
-from jepsen.options import output_directory, whole
+from kvstore.cli.option_types import output_directory, whole
 from kvstore.cli.parser import Parser
 from kvstore.text import quantities
 from kvstore.text.spelling import did_you_mean, meant

@@ -10,8 +10,8 @@ from hpack import Encoder, HPACKError
 from jepsen.fuzz.attempt import Target
 from jepsen.fuzz.inputs import joined, pieces
 from kvstore.api.errors import EtcdError
-from kvstore.server.front.connection import GrpcConnection
-from kvstore.server.front.messages import Splitter, framed, only_message
+from kvstore.server.client_port.connection import GrpcConnection
+from kvstore.server.client_port.messages import Splitter, framed, only_message
 from kvstore.server.http2 import frames
 from kvstore.server.http2.frames import END_HEADERS, END_STREAM, PREFACE, frame
 from kvstore.server.http2.head import Head, HeadCache

@@ -2,5 +2,5 @@
 
 A hunt creates the one situation in which its bug shows, a bounded number of times. It judges what
 clients saw with a checker from `jepsen.checkers`, or by the promise that it names. Random faults
-belong in `jepsen.chaos`.
+belong in `jepsen.rounds`.
 """

@@ -20,7 +20,7 @@ from typing import Any, Final
 
 from jepsen.hunts.processes import NotPossible, Processes
 from kvstore.api.version import own_version
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 
 VERSION_TIMEOUT_S: Final = 60
 SNAPSHOT_COUNT: Final = 100

@@ -15,7 +15,7 @@ from typing import Final
 from jepsen import document
 from jepsen.hunts import compactions, leases, permissions, reads, snapshots, watches
 from jepsen.hunts.base import Hunt, Outcome, Result, Server, hunt
-from jepsen.options import output_directory, output_file
+from kvstore.cli.option_types import output_directory, output_file
 from kvstore.cli.parser import Parser
 from kvstore.text.spelling import did_you_mean, meant
 

@@ -11,10 +11,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
-from jepsen import strace
 from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, NotPossible, Processes, until_answered
-from kvstore.testing.launch.processes import NotInTime, wait_until
+from kvstore.cluster.processes.launch import NotInTime, wait_until
+from kvstore.nemesis.faults import strace
 
 TTL: Final = 6
 STALL_S: Final = 12

@@ -15,9 +15,9 @@ from typing import Any
 import grpc
 
 from jepsen.client import Client
+from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import wait_until
 
 PATIENCE_S = 60.0
 """Timeout for any condition that must eventually hold."""

@@ -10,8 +10,8 @@ import grpc
 from jepsen.client import Client
 from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
-from kvstore.testing.launch.processes import wait_until
-from kvstore.testing.net.links import Link
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.cluster.proxies.links.proxy import Link
 
 KEY: Final = b"read"
 DELAY_S: Final = 0.7

@@ -11,7 +11,7 @@ from jepsen.hunts.base import ClusterFactory, Hunt, Tries
 from jepsen.hunts.processes import PATIENCE_S, Processes, WatchCall, until_answered, watch_call
 from jepsen.hunts.watch_log import WatchLog
 from jepsen.hunts.watches import put, read_until
-from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime, wait_until
+from kvstore.cluster.processes.launch import Member, MemberEnded, NotInTime, wait_until
 
 RECEIVED_METRIC: Final = "etcd_network_snapshot_receive_success"
 WATCHED: Final = b"watched/"

@@ -11,12 +11,12 @@ from jepsen.mutants.stage import PATIENCE_S, Fate, Missed, Stage, has_committed_
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.config.features import LEASE_CHECKPOINT
-from kvstore.server.members import changes
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership import changes
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.loop import Violation
-from kvstore.testing.world.node import REQUEST_TIMEOUT_S, Node
+from kvstore.testing.simulation.machines.loop import Violation
+from kvstore.testing.simulation.machines.node import REQUEST_TIMEOUT_S, Node
 from raft import EntryTerm, Message, MessageKind, Role, untagged
 
 FROM_LEADER = (MessageKind.APPEND, MessageKind.HEARTBEAT)

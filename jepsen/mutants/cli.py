@@ -20,7 +20,7 @@ from jepsen import document
 from jepsen.mutants.checkout import Refused, require_source_checkout
 from jepsen.mutants.find import SIM_BUDGET_S, Outcome, hunt, method_of
 from jepsen.mutants.registry import TOPICS, Mutant, mutants
-from jepsen.options import time_limit, whole
+from kvstore.cli.option_types import time_limit, whole
 from kvstore.cli.parser import Parser
 
 LIMITS_S: Final = {"sim": 4 * SIM_BUDGET_S, "chaos": 480.0, "power": 300.0}

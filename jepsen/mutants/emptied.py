@@ -20,7 +20,7 @@ from pkgutil import resolve_name
 from typing import Any, Final, NamedTuple
 
 from jepsen.mutants.checkout import Refused, require_source_checkout
-from jepsen.options import whole
+from kvstore.cli.option_types import whole
 from kvstore.cli.parser import Parser
 
 LIMIT_S: Final = 300.0

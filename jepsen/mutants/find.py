@@ -181,7 +181,7 @@ def _simulate(mutant: Mutant, plan: Sim, seeds: range, budget_s: float) -> Found
 def _failure_of(seed: int, plan: Sim) -> str:
     """Simulate one seed. Return the first line of its violation, or "" if it passes."""
     from jepsen.mutants.simulation import simulate
-    from kvstore.testing.world.loop import Violation
+    from kvstore.testing.simulation.machines.loop import Violation
 
     try:
         simulate(seed, plan)
@@ -191,9 +191,9 @@ def _failure_of(seed: int, plan: Sim) -> str:
 
 
 def _chaos(mutant: Mutant, plan: Chaos, first_seed: int) -> Found:
-    from jepsen.chaos import runner
+    from jepsen import runner
     from jepsen.mutants.launch import program
-    from kvstore.testing.recording.records import Validity
+    from kvstore.cluster.recording.records import Validity
 
     last_result = ("", plan.runs, "")
     call_count = 0

@@ -1,4 +1,4 @@
-"""Mutants of the protections against an operator's mistakes. `jepsen.sim.mistakes` finds them."""
+"""Mutants of the protections against an operator's mistakes, which ``sim --mistakes`` finds."""
 
 import asyncio
 from dataclasses import replace
@@ -17,9 +17,9 @@ from kvstore.server.identity.values import Identity, Relation
 from kvstore.server.identity.view import View
 from kvstore.server.main import identities, process
 from kvstore.server.main.identities import Identities
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.quota import Quota
-from kvstore.server.rpc.promotion import PromotionChecks
+from kvstore.server.services.promotion import PromotionChecks
 from raft import Raft, Role
 
 APART: Final = "histories stay apart"

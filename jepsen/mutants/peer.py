@@ -12,7 +12,7 @@ from kvstore.server.peer.codec import FrameReader
 from kvstore.server.peer.handshake import Standing, Verdict
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.storage.codec import Blocks
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from raft import ConfState, Entry, EntryTerm, Message, MessageKind, SnapshotMeta
 
 STANDSTILL = ("liveness", "calm")

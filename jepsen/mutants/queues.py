@@ -7,10 +7,10 @@ from jepsen.checkers import queues as found
 from jepsen.mutants.registry import Chaos, Patches, Sim, mutant
 from kvstore.pb import rpc_pb2
 from kvstore.server.mvcc.store import Store
-from kvstore.server.rpc import queue
-from kvstore.server.rpc.election import ElectionService
-from kvstore.server.rpc.queue import WaitQueues
-from kvstore.server.rpc.waiters import Waiter, Waiters
+from kvstore.server.services import queue
+from kvstore.server.services.election import ElectionService
+from kvstore.server.services.queue import WaitQueues
+from kvstore.server.services.waiters import Waiter, Waiters
 
 CONTENDED = Sim(clients=0, transactors=0, watchers=0, contenders=4, chaos_s=10.0)
 LAGGING = replace(CONTENDED, contenders=2, faults=("hold", "pause", "slow_disk", "bad_network"))

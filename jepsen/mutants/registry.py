@@ -12,10 +12,10 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 
 TOPICS: Final = ("elections", "log", "members", "reads", "node", "peer", "storage", "mvcc", "txn",
-                 "watch", "lease", "server", "front", "users", "scheduling",
+                 "watch", "lease", "server", "client_port", "users", "scheduling",
                  "identity", "recoveries", "rollbacks", "queues")  # fmt: skip
 """Modules of this package that contain mutants, in the order of the table."""
 
@@ -118,7 +118,7 @@ class Sim:
     clients: int = -1
     """The number of clients; -1: drawn. Fewer clients make a seed cheaper."""
     transactors: int = 1
-    """The number of clients that send requests on many keys (`jepsen.sim.requests`)."""
+    """The number of clients that send requests on many keys (`jepsen.simulator.requests`)."""
     watchers: int = -1
     """The number of watchers; -1: the default."""
     crash_at_votes: bool = False
@@ -132,7 +132,7 @@ class Sim:
     pre_vote: bool = True
     """Raft's pre-vote. Without it, many more candidates compete in one term."""
     mistakes: tuple[str, ...] = ()
-    """Names from `jepsen.sim.mistakes`. If set, only `members` and `seeds` also apply."""
+    """Names from `simulator.operator_errors`. If set, only `members` and `seeds` also apply."""
     seeds: int = 300
     """Maximum number of seeds."""
     contenders: int = 0

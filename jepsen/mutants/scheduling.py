@@ -5,13 +5,13 @@ from dataclasses import replace
 from typing import Any, Final
 
 from jepsen.mutants.registry import Patches, Sim, mutant
-from jepsen.sim.draws import MANY_LEASES
-from kvstore.server.front.site import Site
+from jepsen.simulator.draws import MANY_LEASES
+from kvstore.server.client_port.site import Site
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.state_machine import StateMachine
 from kvstore.server.watch.hub import WatchHub
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 
 BUDGET: Final = "an iteration keeps its budget"
 RESPONSES: Final = ("answers agree with the history", "a compare tells the truth")

@@ -11,15 +11,15 @@ from collections.abc import Callable, Sequence
 from enum import Enum
 from typing import Final
 
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import Simulation
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, RAFT_PROPOSAL_DROPPED, EtcdError, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.server.peer.codec import FrameReader, decode_message, encode_message
-from kvstore.testing.world.network import HELD_GAP_S
-from kvstore.testing.world.node import Node
+from kvstore.testing.simulation.machines.network import HELD_GAP_S
+from kvstore.testing.simulation.machines.node import Node
 from raft import Message, Raft, Role
 
 HAZARD: Final = "hazard"

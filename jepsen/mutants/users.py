@@ -7,8 +7,8 @@ from jepsen.mutants.registry import Patches, Sim, mutant
 from kvstore.server.auth import authorization, checks
 from kvstore.server.auth.tokens import SimpleTokens
 from kvstore.server.node import as_user
-from kvstore.server.rpc.callers import Callers
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.server.services.callers import Callers
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 
 WITH_USERS: Final = Sim(around=RandomConfig(users=True), clients=6, watchers=0)
 LAGGING: Final = Sim(

@@ -7,11 +7,11 @@ import time
 from collections.abc import Sequence
 from pathlib import Path
 
-from jepsen.options import whole
-from jepsen.power import disk
 from jepsen.power.run import cut_again_and_again
+from kvstore.cli.option_types import whole
 from kvstore.cli.parser import Parser
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
+from kvstore.nemesis.faults import power_disk
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -26,7 +26,7 @@ def main(arguments: Sequence[str]) -> int:
     parser.add_argument("--size", type=whole(1, 9), default=3, help="members (default: 3)")
     parser.add_argument("--seed", type=int, default=int(time.time()))
     options = parser.parse_args(arguments)
-    why = disk.missing()
+    why = power_disk.missing()
     if why:
         sys.stderr.write(f"not possible here: {why}\n")
         return 2

@@ -15,12 +15,12 @@ from enum import StrEnum
 from pathlib import Path
 from random import Random
 
-from jepsen.chaos.client import Connection, Failed
-from jepsen.power.disk import PowerDisk
+from jepsen.rounds.client import Connection, Failed
 from jepsen.verdict import Finding, Verdict
-from kvstore.testing import Cluster, MemberEnded, NotInTime
-from kvstore.testing.launch.processes import PROGRAM
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.processes.launch import PROGRAM, MemberEnded, NotInTime
+from kvstore.cluster.recording.records import Validity
+from kvstore.nemesis.faults.power_disk import PowerDisk
 
 WRITERS = 8
 VALUE_BYTES = 200

@@ -5,7 +5,7 @@ from typing import Final
 
 from jepsen.history import Op, Record
 from jepsen.verdict import Finding
-from kvstore.testing.recording.records import NS_PER_S, Fault
+from kvstore.cluster.recording.records import NS_PER_S, Fault
 
 RECENT_NS: Final = 5 * NS_PER_S
 """How long a fault's effect may take to show: more than an election and a lease's TTL together."""

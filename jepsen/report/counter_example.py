@@ -6,7 +6,7 @@ from typing import Any, Final
 from jepsen.checkers.durability import FINAL_READER
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Finding
-from kvstore.testing.recording.records import NS_PER_S
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.report.page import text
 from kvstore.testing.report.timeline import Timeline
 from kvstore.text.words import count, duration

@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from jepsen.chaos.faults import ALL_FAULTS
+from kvstore.nemesis.faults import ALL_FAULTS
 
 CHECKS: Final = {
     "run": "the run came to its end, and its history was checked",

@@ -6,13 +6,13 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final, NamedTuple
 
-from jepsen.chaos.faults import FAULTS
 from jepsen.checkers.excuses import skipped_rules
 from jepsen.history import Op, Outcome, Record
 from jepsen.report.circumstances import describe, time_of
 from jepsen.report.harm import harm_of
 from jepsen.verdict import Finding, Verdict, worst
-from kvstore.testing.recording.records import Fault, Validity
+from kvstore.cluster.recording.records import Fault, Validity
+from kvstore.nemesis.faults import FAULTS
 from kvstore.text.words import count, duration, printable
 
 MAX_SENTENCE: Final = 300

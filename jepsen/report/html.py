@@ -3,7 +3,6 @@
 import math
 from collections import Counter, defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from pathlib import Path
 from typing import Final
 
 from jepsen.history import Op, Outcome, Record
@@ -12,7 +11,7 @@ from jepsen.report.circumstances import time_of
 from jepsen.report.headline import MAY_FOLLOW, Similar
 from jepsen.report.series import Interval, intervals, length_s
 from jepsen.verdict import MAX_FINDINGS, Finding, Verdict, worst
-from kvstore.testing.recording.records import NS_PER_S, Fault, Sample, Validity
+from kvstore.cluster.recording.records import NS_PER_S, Fault, Sample, Validity
 from kvstore.testing.report import page, svg
 from kvstore.testing.report.page import text
 from kvstore.testing.report.timeline import Timeline, caption, lane, scale
@@ -67,10 +66,6 @@ def render(
         tried += f"<p>{text(skipped)}</p>"
     sentence = headline.sentence(verdicts, records)
     return page.document(title, validity, sentence, [tried, *page.sections(sections)])
-
-
-def write(path: Path, page: str) -> None:
-    path.write_text(page, encoding="utf-8")
 
 
 def _timeline(

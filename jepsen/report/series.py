@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import NS_PER_S, Sample
+from kvstore.cluster.recording.records import NS_PER_S, Sample
 
 
 @dataclass(slots=True)

@@ -8,7 +8,7 @@ from jepsen.history import Record
 from jepsen.report import glossary, headline
 from jepsen.report.headline import Similar
 from jepsen.verdict import Finding, Verdict, worst
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 from kvstore.text.words import count, printable
 
 _PREFIXES: Final = {

@@ -14,10 +14,9 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from jepsen.chaos.faults import FAULTS
-from jepsen.power import disk
 from jepsen.soak.rounds import Ended, Round, RoundResult, rounds, run_round
 from kvstore.cli.parser import Parser
+from kvstore.nemesis.faults import FAULTS, power_disk
 from kvstore.text import quantities
 
 CHAOS_S: Final = 90.0
@@ -59,7 +58,7 @@ def main(arguments: Sequence[str]) -> int:
     except OSError as error:
         sys.stderr.write(f"--out: {error}\n")
         return 2
-    why = disk.missing()
+    why = power_disk.missing()
     if why:
         say(f"left out: power cuts ({why})")
     say(f"seed {seed}, in {directory}")

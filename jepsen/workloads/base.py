@@ -6,9 +6,9 @@ from collections.abc import Callable, Sequence
 from random import Random
 from typing import ClassVar
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import Recorder
 from jepsen.history import Op
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import Recorder
 from jepsen.verdict import Verdict
 
 

@@ -10,10 +10,10 @@ from collections.abc import Sequence
 from random import Random
 from typing import Final
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import once
 from jepsen.history import Op
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.server.config.config import Config

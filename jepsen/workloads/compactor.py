@@ -3,11 +3,11 @@
 from collections import deque
 from typing import Final
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import blank
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import blank
 from jepsen.workloads.base import Workload
-from kvstore.testing.recording.records import NS_PER_S
+from kvstore.cluster.recording.records import NS_PER_S
 
 FIRST_PAUSE_S: Final = 5.0
 """Delay before the first compaction, so that a never-compacted store is tested too."""

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from functools import partial
 from random import Random
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.expiry import EXPIRY, PROBE_S, TERM_PROBES, TTL_S, check_expiry
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp

@@ -7,10 +7,10 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.leases import KEEPALIVE, NS_PER_S, check_leases
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 

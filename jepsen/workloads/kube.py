@@ -5,11 +5,11 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import kube
 from jepsen.checkers.compactions import compactions
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection, Failed
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from jepsen.workloads.watch_stream import WatchStream

@@ -5,10 +5,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.recorder import blank
 from jepsen.checkers.leases import check_leases, check_locks
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection, Failed
+from jepsen.rounds.recorder import blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.pb import rpc_pb2

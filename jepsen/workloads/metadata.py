@@ -6,11 +6,11 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any, Final
 
-from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.checkers.metadata import LOCAL_READ, MEMBER, METADATA, check_metadata
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection, Failed
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from jepsen.workloads.metadata_kinds import KINDS, LISTINGS, Item, Request, ttl_part

@@ -9,10 +9,10 @@ from itertools import cycle, islice
 from random import Random
 from typing import Any, Final
 
-from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.queues import ELECTION, LOCK_SERVICE, SILENT_S, check_queue
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection, Failed
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.api import errors

@@ -14,11 +14,11 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import ranges
 from jepsen.checkers.ranges import KEYS, Item, Runs
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.pb import rpc_pb2

@@ -3,10 +3,10 @@
 from collections.abc import Sequence
 from typing import Any
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import blank
 from jepsen.checkers import linearizable, revisions
 from jepsen.history import Op
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from kvstore.pb import rpc_pb2

@@ -11,10 +11,10 @@ from functools import partial
 from random import Random
 from typing import Any, Final
 
-from jepsen.chaos.client import Connection
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.requests import KINDS, REQUESTS, check_requests, to_json
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import Connection
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from jepsen.workloads.request_draws import PrefixDraws, Request

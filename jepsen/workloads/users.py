@@ -9,8 +9,6 @@ from typing import Any, Final
 
 import grpc
 
-from jepsen.chaos.client import TIMEOUT_S, Connection, Failed, failed, write_first
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers.users import (
     AFTER_LOGIN,
     DENIALS,
@@ -22,12 +20,14 @@ from jepsen.checkers.users import (
     check_users,
 )
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import TIMEOUT_S, Connection, Failed, failed, write_first
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from jepsen.workloads.guests import LEASE_USE, LOCAL_USES, OLD_PASSWORD, Guest, Request
 from kvstore.api.rpcs import find_rpc
-from kvstore.testing.access.rpc_errors import STALE_TOKEN
-from kvstore.testing.recording.records import NS_PER_S
+from kvstore.cluster.credentials.rpc_errors import STALE_TOKEN
+from kvstore.cluster.recording.records import NS_PER_S
 
 CHANGE_EVERY_S: Final = 0.15
 WAITING: Final = 4

@@ -4,16 +4,16 @@ import asyncio
 from collections.abc import Iterable, Sequence
 from typing import Any, ClassVar
 
-from jepsen.chaos.client import TIMEOUT_S, Connection
-from jepsen.chaos.recorder import Recorder, blank
 from jepsen.checkers import watch
 from jepsen.checkers.compactions import compactions
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import TIMEOUT_S, Connection
+from jepsen.rounds.recorder import Recorder, blank
 from jepsen.verdict import Verdict
 from jepsen.workloads.base import Workload
 from jepsen.workloads.watch_stream import PADDING, WatchStream
+from kvstore.cluster.recording.records import Validity
 from kvstore.pb import rpc_pb2
-from kvstore.testing.recording.records import Validity
 
 KEYS = 6
 WATCHERS = 6

@@ -9,10 +9,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.recorder import blank
 from jepsen.checkers.watch import DELETE, PUT, STRAY, Details
 from jepsen.history import Op
+from jepsen.rounds.client import Connection, Failed
+from jepsen.rounds.recorder import blank
 from jepsen.workloads.base import Workload
 from kvstore.pb import kv_pb2, rpc_pb2
 

@@ -13,17 +13,17 @@ from collections.abc import AsyncGenerator, Coroutine, Sequence
 from random import Random
 from typing import Any, Final
 
-from jepsen.chaos.client import PROGRESS, Connection, Failed
-from jepsen.chaos.recorder import Recorder
 from jepsen.checkers import watchers
 from jepsen.checkers.compactions import compactions
 from jepsen.history import Op, Outcome
+from jepsen.rounds.client import PROGRESS, Connection, Failed
+from jepsen.rounds.recorder import Recorder
 from jepsen.verdict import Verdict
 from jepsen.workloads.compactor import Compactor
 from jepsen.workloads.watch import KEYS, Writers
 from jepsen.workloads.watch_stream import WatchStream
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.pb import rpc_pb2
-from kvstore.testing.recording.records import NS_PER_S
 
 FAR_FUTURE: Final = 1 << 40
 BRIEF_EVERY_S: Final = 0.3

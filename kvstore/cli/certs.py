@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from kvstore.cli.parser import Parser
-from kvstore.testing.access.certs import (
+from kvstore.cluster.credentials.certs import (
     AUTHORITY,
     DEFAULT_HOSTS,
     MAX_YEARS,

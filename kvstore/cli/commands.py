@@ -32,7 +32,7 @@ class Command(NamedTuple):
 
 GROUPS: Final[Mapping[str, Mapping[str, Command]]] = {
     "Run a cluster": {
-        "local": Command("local", "run a whole cluster on this machine", False),
+        "local": Command("local_command", "run a whole cluster on this machine", False),
         "server": Command("server", "run one member; the flags are etcd's", False),
         "certs": Command("certs", "make certificates, and show each host's command", False),
     },

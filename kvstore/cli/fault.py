@@ -11,14 +11,14 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli import fault_options
-from kvstore.cli.local_cluster import lookup, questions, repair_options
-from kvstore.cli.local_cluster.description import DIRECTORY_VARIABLE
-from kvstore.cli.local_cluster.errors import LocalError, NoCluster
-from kvstore.cli.local_cluster.fault_socket import Request, Response, connect, send_request
-from kvstore.cli.local_cluster.options_file import stored_flags
+from kvstore.cli.local import lookup, questions, repair_options
+from kvstore.cli.local.description import DIRECTORY_VARIABLE
+from kvstore.cli.local.errors import LocalError, NoCluster
+from kvstore.cli.local.fault_socket import Request, Response, connect, send_request
+from kvstore.cli.local.options_file import stored_flags
 from kvstore.cli.parser import Parser
-from kvstore.testing.access.security import ROOT
-from kvstore.testing.kinds.catalogue import CATALOGUE, OFFERED
+from kvstore.cluster.credentials.security import ROOT
+from kvstore.nemesis.catalogue import CATALOGUE, OFFERED
 from kvstore.text import quantities
 
 EXIT_INTERRUPTED: Final = 130

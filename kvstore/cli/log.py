@@ -7,9 +7,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.local_cluster import lookup
-from kvstore.cli.local_cluster.description import DIRECTORY_VARIABLE
-from kvstore.cli.local_cluster.errors import LocalError, NoCluster
+from kvstore.cli.local import lookup
+from kvstore.cli.local.description import DIRECTORY_VARIABLE
+from kvstore.cli.local.errors import LocalError, NoCluster
 from kvstore.cli.parser import Parser
 from kvstore.cli.raft_log.logs import Cell, Logs, Table, local_members
 from kvstore.cli.raft_log.operations import Detail

@@ -9,7 +9,7 @@ from kvstore.cli.snapshot_errors import BadArguments
 from kvstore.server.bootstrap.datadir import DataDirError
 from kvstore.server.bootstrap.restore import Restore, restore_member
 from kvstore.server.config.config import Config, ConfigError, parse_initial_cluster
-from kvstore.server.members.urls import UrlError, parse_urls
+from kvstore.server.membership.urls import UrlError, parse_urls
 from kvstore.server.snapshot.errors import SnapshotError
 
 

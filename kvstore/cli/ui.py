@@ -15,8 +15,8 @@ from typing import Final
 from kvstore.cli.connection import settings_of
 from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
-from kvstore.cli.local_cluster import fault_socket, lookup
-from kvstore.cli.local_cluster.errors import LocalError
+from kvstore.cli.local import fault_socket, lookup
+from kvstore.cli.local.errors import LocalError
 from kvstore.client import InvalidSetting, Tls, parse_endpoints
 from kvstore.client.settings import Settings
 from kvstore.dashboard.app import serving

@@ -11,17 +11,17 @@ from typing import Final
 
 from kvstore.cli import fault_options
 from kvstore.cli.fault_options import Option
-from kvstore.cli.local_cluster import fault_socket
+from kvstore.cli.local import fault_socket
 from kvstore.cli.raft_log.logs import Logs, local_members
 from kvstore.cli.raft_log.operations import Detail
+from kvstore.cluster.proxies.rpcs import rules
+from kvstore.cluster.proxies.rpcs.proxy import OBSERVER
+from kvstore.cluster.proxies.rpcs.reads import READ
 from kvstore.dashboard.arguments import Json
 from kvstore.dashboard.catalogue import Command, Faults, Field, Form
 from kvstore.dashboard.monitor.commands import shell_word
-from kvstore.testing.calls import rules
-from kvstore.testing.calls.proxy import OBSERVER
-from kvstore.testing.calls.reads import READ
-from kvstore.testing.kinds.catalogue import CATALOGUE, OFFERED
-from kvstore.testing.kinds.kind import Requires
+from kvstore.nemesis.catalogue import CATALOGUE, OFFERED
+from kvstore.nemesis.kind import Requires
 from kvstore.text import quantities
 
 _LOG_ROWS: Final = 12

@@ -1,9 +1,8 @@
 """Tools that test a program under faults: real clusters, pytest fixtures and `simulate`.
 
-Start with `clusters`: its `Cluster` runs real members, and has the `faults` as methods. `plugin`
-offers it as pytest fixtures. For `simulate`, start with `simulation`, which runs members in the
-simulated `world`. A run under faults leaves a `recording`, which `checks` judges and `report`
-shows. The repository's jepsen/README.md has a map of all fault tools.
+`plugin` offers the real members of `kvstore.cluster` as pytest fixtures. `chaos` runs a command
+beside them, and `simulation` runs a function beside simulated members. Both draw their faults from
+`kvstore.nemesis`, and leave a recording, which `checks` judges and `report` shows.
 
 Names are imported on first use, because every pytest run in the environment loads this package.
 """
@@ -16,23 +15,23 @@ from typing import TYPE_CHECKING
 from kvstore.system import needs_posix
 
 _EXPORTS = {
-    "clusters.cluster": ("Cluster",),
-    "faults.injection": ("FaultMissed", "FaultUnavailable", "Injection"),
-    "kube.control_plane": ("ControlPlane",),
-    "net.links": ("CLIENTS", "Link", "Links"),
-    "launch.processes": ("Member", "MemberEnded", "NotInTime", "wait_until"),
-    "access.security": ("User",),
-    "simulation.api": ("Simulation",),
-    "simulation.search": ("simulate",),
+    "kvstore.cluster.cluster": ("Cluster",),
+    "kvstore.cluster.credentials.security": ("User",),
+    "kvstore.cluster.faults.injection": ("FaultMissed", "FaultUnavailable", "Injection"),
+    "kvstore.cluster.kubernetes.control_plane": ("ControlPlane",),
+    "kvstore.cluster.processes.launch": ("Member", "MemberEnded", "NotInTime", "wait_until"),
+    "kvstore.cluster.proxies.links.proxy": ("CLIENTS", "Link", "Links"),
+    "kvstore.testing.simulation.api": ("Simulation",),
+    "kvstore.testing.simulation.search": ("simulate",),
 }
 
 if TYPE_CHECKING:
-    from kvstore.testing.access.security import User
-    from kvstore.testing.clusters.cluster import Cluster
-    from kvstore.testing.faults.injection import FaultMissed, FaultUnavailable, Injection
-    from kvstore.testing.kube.control_plane import ControlPlane
-    from kvstore.testing.launch.processes import Member, MemberEnded, NotInTime, wait_until
-    from kvstore.testing.net.links import CLIENTS, Link, Links
+    from kvstore.cluster.cluster import Cluster
+    from kvstore.cluster.credentials.security import User
+    from kvstore.cluster.faults.injection import FaultMissed, FaultUnavailable, Injection
+    from kvstore.cluster.kubernetes.control_plane import ControlPlane
+    from kvstore.cluster.processes.launch import Member, MemberEnded, NotInTime, wait_until
+    from kvstore.cluster.proxies.links.proxy import CLIENTS, Link, Links
     from kvstore.testing.simulation.api import Simulation
     from kvstore.testing.simulation.search import simulate
 else:
@@ -40,10 +39,10 @@ else:
     def __getattr__(name: str) -> object:
         for module, names in _EXPORTS.items():
             if name in names:
-                if module.startswith("simulation.") and (why := needs_posix(name)):
+                if ".simulation." in module and (why := needs_posix(name)):
                     raise ImportError(why)
                 try:
-                    return getattr(import_module(f"{__name__}.{module}"), name)
+                    return getattr(import_module(module), name)
                 except ImportError, AttributeError:
                     _require_our_raft()
                     raise

@@ -35,9 +35,9 @@ from kvstore.system import needs_posix
 from kvstore.testing.simulation import plugin as simulation
 
 if TYPE_CHECKING:
-    from kvstore.testing.clusters.cluster import Cluster
+    from kvstore.cluster.cluster import Cluster
+    from kvstore.cluster.kubernetes.control_plane import ControlPlane
     from kvstore.testing.fixtures.lifetimes import Pool
-    from kvstore.testing.kube.control_plane import ControlPlane
 
 OPTIONS: Final = (
     "size",
@@ -123,8 +123,8 @@ def control_plane(
 
     During the test, the environment variable KUBECONFIG names the control plane's kubeconfig file.
     """
-    from kvstore.testing.kube import programs
-    from kvstore.testing.kube.control_plane import ControlPlane
+    from kvstore.cluster.kubernetes import programs
+    from kvstore.cluster.kubernetes.control_plane import ControlPlane
 
     programs.require(programs.APISERVER)
     marker = request.node.get_closest_marker("control_plane") or pytest.mark.control_plane.mark
@@ -188,8 +188,8 @@ def _serving(
 
 def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     """Point etcdctl's variables at the test's cluster, and away from the developer's own."""
+    from kvstore.cluster.processes.no_proxy import exemptions
     from kvstore.testing.fixtures.variables import variables_of, yielding_to_flags
-    from kvstore.testing.launch.no_proxy import exemptions
 
     if _USED not in request.node.stash:
         _refuse_strays(request.node)
@@ -223,7 +223,7 @@ def _refuse_strays(test: pytest.Item) -> None:
 
 
 def _set_variables(patch: pytest.MonkeyPatch, variables: Mapping[str, str]) -> None:
-    from kvstore.testing.launch.environment import child_environment
+    from kvstore.cluster.processes.environment import child_environment
 
     for name in os.environ.keys() - child_environment(variables, under_test=True).keys():
         patch.delenv(name)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import grpc
 
-from kvstore.testing.launch.processes import MemberEnded, NotInTime
+from kvstore.cluster.processes.launch import MemberEnded, NotInTime
 from tests.bench import profiles
 from tests.bench.bulk_scenarios import SCENARIOS, Outcome, Scenario, Trial
 from tests.bench.options import add_selection

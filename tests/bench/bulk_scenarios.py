@@ -17,8 +17,8 @@ from typing import Any
 
 import grpc
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.bench.frames import Load, message, open_connections, run_load
 from tests.bench.vitals import PATIENCE_S, SETTLE_S, Vitals, observe, term
 from tests.bench.workloads import BenchFailed, fill

@@ -14,7 +14,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.jepsen.commands import BIN, ENVIRONMENT, start
+from tests.harness.chaos import BIN, ENVIRONMENT, start
 from tests.kube.control_plane import without_controllers
 
 HANG_S = 900.0

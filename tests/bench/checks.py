@@ -13,15 +13,15 @@ from concurrent.futures import ProcessPoolExecutor
 from pathlib import Path
 
 from kvstore.api import errors
+from kvstore.cluster.proxies.rpcs.codecs import OK
+from kvstore.cluster.proxies.rpcs.record import Record
+from kvstore.cluster.recording import file
+from kvstore.cluster.recording.recorder import Recorder
+from kvstore.cluster.recording.records import Fault, Validity
+from kvstore.cluster.recording.run import Change, Process, Recording
+from kvstore.nemesis.catalogue import KINDS
 from kvstore.pb import rpc_pb2
-from kvstore.testing.calls.codecs import OK
-from kvstore.testing.calls.record import Record
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.kinds.catalogue import KINDS
-from kvstore.testing.recording import file
-from kvstore.testing.recording.recorder import Recorder
-from kvstore.testing.recording.records import Fault, Validity
-from kvstore.testing.recording.run import Change, Process, Recording
 from kvstore.testing.report import program
 from kvstore.testing.report.program_run import ProgramRun
 

@@ -26,9 +26,9 @@ import grpc
 
 import kvstore.client
 from kvstore.client import Client, ClientError, Rpcs
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import PROGRAM
 from tests.client.balancer import Balancer
 from tests.client.peers import starting_at
 from tests.upgrade import versions

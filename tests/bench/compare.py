@@ -14,8 +14,8 @@ import shutil
 import sys
 from pathlib import Path
 
-from kvstore.testing.kube.programs import CONTROLLER_MANAGER, KUBECTL
-from kvstore.testing.kube.programs import require as require_program
+from kvstore.cluster.kubernetes.programs import CONTROLLER_MANAGER, KUBECTL
+from kvstore.cluster.kubernetes.programs import require as require_program
 from tests.bench.chaos_runs import Program, add_options, errors, measure, select
 from tests.clients.install import KOPF, KUBERNETES, require
 

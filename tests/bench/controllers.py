@@ -8,8 +8,8 @@ import argparse
 import os
 from pathlib import Path
 
-from kvstore.testing.kube.programs import KUBECTL, SCHEDULER
-from kvstore.testing.kube.programs import require as require_program
+from kvstore.cluster.kubernetes.programs import KUBECTL, SCHEDULER
+from kvstore.cluster.kubernetes.programs import require as require_program
 from tests.bench.chaos_runs import Program, add_options, measure, select
 from tests.clients.install import KOPF, KUBERNETES, require
 

@@ -31,7 +31,7 @@ from typing import Any
 import grpc
 
 from kvstore.pb import rpc_pb2
-from kvstore.server.front.messages import Splitter
+from kvstore.server.client_port.messages import Splitter
 from tests.bench import json_loads, profiles
 from tests.bench.frames import Connection, message, open_connections, run_load
 from tests.bench.loads import PREFIX, Load, Work

@@ -9,7 +9,7 @@ from dataclasses import replace
 
 from tests.bench.chaos_runs import Program, add_options, measure, select
 from tests.clients.install import KUBERNETES
-from tests.jepsen.commands import FAULT_OF, SYMPTOMS, example
+from tests.harness.chaos import FAULT_OF, SYMPTOMS, example
 
 LIMIT_S = 60.0
 

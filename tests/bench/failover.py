@@ -27,7 +27,7 @@ from itertools import pairwise
 
 import grpc
 
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.bench.failover_clients import OK, Clients, Outcomes
 from tests.bench.servers import BUILD, etcd_version, machine
 from tests.harness.client import AsyncClient

@@ -16,7 +16,7 @@ from tests.bench.chaos_runs import Program, add_options, errors, measure, run_al
 from tests.bench.services import recipes
 from tests.bench.services.patroni_node import postgres_programs
 from tests.clients.install import NODE_MODULES, PATRONI, TOOZ, Missing, require
-from tests.jepsen.commands import EXAMPLES, FAULT_OF, example
+from tests.harness.chaos import EXAMPLES, FAULT_OF, example
 
 LIMIT_S = 120.0
 """The time for a verdict, of which a control run takes 30 s or more."""

@@ -22,9 +22,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from kvstore.client import Rpcs
+from kvstore.cluster.credentials.certs import AUTHORITY, Folder
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.pb import rpc_pb2 as pb
-from kvstore.testing.access.certs import AUTHORITY, Folder
-from kvstore.testing.launch.processes import free_ports
 from tests.bench import guard_loads
 from tests.bench.guard_loads import KEY, LARGE_KEY, LARGE_VALUE, LEASE, LOADS, PASSWORD, TIMEOUT_S
 from tests.bench.servers import programs

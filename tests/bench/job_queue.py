@@ -8,8 +8,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from kvstore.client import Put
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import PROGRAM
 from tests.client.peers import etcd_binary
 
 FEW, ROUNDS, BATCH = 10, 300, 125

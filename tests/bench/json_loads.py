@@ -6,8 +6,8 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
 
+from kvstore.cluster.credentials.security import User, enable_auth
 from kvstore.pb import rpc_pb2
-from kvstore.testing.access.security import User, enable_auth
 from tests.bench import posts
 from tests.bench.loads import PREFIX, Load, Work
 from tests.bench.posts import b64, post

@@ -20,8 +20,8 @@ from typing import Any
 import grpc
 
 from jepsen import document
-from jepsen.power import disk
-from jepsen.power.disk import Disk, DiskError
+from kvstore.nemesis.faults import power_disk
+from kvstore.nemesis.faults.power_disk import Disk, DiskError
 from kvstore.pb import rpc_pb2
 from tests.bench.failover import Writer
 from tests.bench.memory import MemoryGroup, private_bytes
@@ -245,7 +245,7 @@ def table(ours: dict[str, Figure], etcd: dict[str, Figure]) -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Measure and print the table; 1 if this project's server fails, 2 if it is not possible."""
     options = parse(arguments)
-    if why := disk.missing():
+    if why := power_disk.missing():
         print(f"large: {why}", file=sys.stderr)
         return 2
     servers = programs(options.only)

@@ -11,7 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 
-from kvstore.cli.local_cluster.ports import client_ports
+from kvstore.cluster.base_port import client_ports
 from tests.bench.frames import run_load
 from tests.bench.servers import machine
 from tests.bench.workloads import BenchFailed, put_bodies

@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.bench.tls import TlsCluster
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary

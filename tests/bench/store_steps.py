@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cached_property
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.bench.vitals import PATIENCE_S
 from tests.bench.workloads import BenchFailed
 from tests.harness.client import prefix_end, put_op

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kvstore.testing.access.certs import Folder, make_certificates
-from kvstore.testing.launch.processes import free_ports
+from kvstore.cluster.credentials.certs import Folder, make_certificates
+from kvstore.cluster.processes.launch import free_ports
 from tests.harness.cluster import Cluster
 
 _ASK_FOR_CERTIFICATES = ("--client-cert-auth", "--trusted-ca-file")

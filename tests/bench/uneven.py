@@ -16,7 +16,7 @@ from functools import partial
 from itertools import permutations
 from pathlib import Path
 
-from jepsen.chaos.faults import shim
+from kvstore.nemesis.faults import shim
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
 from tests.bench.options import positive

@@ -20,7 +20,7 @@ from multiprocessing.connection import Connection
 
 import grpc
 
-from kvstore.testing.launch.processes import START_S, wait_until
+from kvstore.cluster.processes.launch import START_S, wait_until
 from tests.bench.workloads import BenchFailed
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster

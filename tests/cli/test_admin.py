@@ -11,8 +11,8 @@ import pytest
 from kvstore.api.rpcs import find_rpc
 from kvstore.cli.commands import COMMANDS
 from kvstore.client import ClientError
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.testing import wait_until
-from kvstore.testing.launch.processes import free_ports
 from tests.cli.here import kvstore, output
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.client.peers import etcdctl

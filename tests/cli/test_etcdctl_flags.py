@@ -9,8 +9,8 @@ import pytest
 from kvstore.cli.commands import COMMANDS, IN_ETCDCTL
 from kvstore.cli.completion import parser_of
 from kvstore.cli.connection import settings_of
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.launch.processes import free_ports
 from tests.cli.here import kvstore, output
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.client.peers import etcd_binary

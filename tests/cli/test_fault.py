@@ -13,13 +13,13 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvstore.cli.local_cluster.fault_socket import SOCKET_FILE
+from kvstore.cli.local.fault_socket import SOCKET_FILE
 from kvstore.client import Client
+from kvstore.cluster.credentials.certs import Folder
+from kvstore.cluster.credentials.security import User, enable_auth
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.nemesis.catalogue import CATALOGUE
 from kvstore.pb import rpc_pb2
-from kvstore.testing.access.certs import Folder
-from kvstore.testing.access.security import User, enable_auth
-from kvstore.testing.kinds.catalogue import CATALOGUE
-from kvstore.testing.launch.processes import wait_until
 from tests.cli.fault_command import HANG_S, connect, fault, serving
 from tests.cli.local_process import ROOT, Local, local
 from tests.harness.ports import free_base_port

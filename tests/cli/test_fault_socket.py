@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster import fault_socket
-from kvstore.cli.local_cluster.fault_socket import SOCKET_FILE, FaultServer, Request, Response
+from kvstore.cli.local import fault_socket
+from kvstore.cli.local.fault_socket import SOCKET_FILE, FaultServer, Request, Response
 
 
 @pytest.fixture(params=["no sockets", "no modes"])

@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster.options_file import OPTIONS_FILE
+from kvstore.cli.local.options_file import OPTIONS_FILE
 from kvstore.cli.main import main
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
+from tests.harness.chaos import chaos_here
 from tests.harness.cluster import Cluster
 from tests.harness.snapshots import run
-from tests.jepsen.commands import chaos_here
 
 
 @pytest.mark.medium

@@ -10,8 +10,8 @@ import pytest
 
 from kvstore.cli.history import read
 from kvstore.client import Client, Event
-from kvstore.testing.clusters.cluster import PROGRAM, Cluster
-from kvstore.testing.launch.processes import free_ports
+from kvstore.cluster.cluster import PROGRAM, Cluster
+from kvstore.cluster.processes.launch import free_ports
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment, on_terminal
 from tests.harness.etcdctl import distro_binary
 

@@ -16,7 +16,7 @@ import pytest
 
 from kvstore.cli.main import main
 from kvstore.client import Client
-from kvstore.testing.clusters.cluster import Cluster
+from kvstore.cluster.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 
 pytestmark = pytest.mark.medium

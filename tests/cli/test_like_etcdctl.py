@@ -6,9 +6,9 @@ import shlex
 
 import pytest
 
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import PROGRAM
 from tests.cli.etcdctl_output import ASCII_FRAMES, comparable, plain
 from tests.cli.here import kvstore
 from tests.client.peers import etcd_binary

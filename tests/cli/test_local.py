@@ -15,15 +15,16 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.cli.local import MAX_SIZE, main
-from kvstore.cli.local_cluster.cluster import LocalCluster
-from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.options_file import require_same_options, write_options
-from kvstore.cli.local_cluster.output import Printer
-from kvstore.cli.local_cluster.ports import check_ports, client_ports
+from kvstore.cli.local.cluster import LocalCluster
+from kvstore.cli.local.errors import LocalError
+from kvstore.cli.local.options_file import require_same_options, write_options
+from kvstore.cli.local.output import Printer
+from kvstore.cli.local.ports import check_ports
+from kvstore.cli.local_command import MAX_SIZE, main
 from kvstore.client import Client
+from kvstore.cluster.base_port import client_ports
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.cli.local_process import ROOT, local
 from tests.harness.ports import free_base_port
 
@@ -53,7 +54,7 @@ def test_other_sizes_and_base_ports_are_counted_by_ten(
 
 
 def test_ports_above_the_last_one_are_refused() -> None:
-    with pytest.raises(LocalError, match=r"--base-port 65530: 2 members need ports up to 65541"):
+    with pytest.raises(ValueError, match=r"--base-port 65530: 2 members need ports up to 65541"):
         client_ports(2, 65_530)
 
 

@@ -5,10 +5,10 @@ import signal
 
 import pytest
 
-from kvstore.cli.local import main
-from kvstore.testing.launch.processes import START_S, wait_until
+from kvstore.cli.local_command import main
+from kvstore.cluster.processes.launch import START_S, wait_until
 from tests.cli.local_process import local
-from tests.jepsen.commands import chaos_here
+from tests.harness.chaos import chaos_here
 
 
 @pytest.fixture

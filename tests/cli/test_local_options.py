@@ -6,12 +6,12 @@ import sys
 
 import pytest
 
-from kvstore.cli.local import parser
-from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local.cluster import LocalCluster
+from kvstore.cli.local_command import parser
 from kvstore.client import Client, InvalidRequest, Put
+from kvstore.cluster.credentials.certs import Folder
 from kvstore.pb import rpc_pb2
 from kvstore.system.ports import has_listener
-from kvstore.testing.access.certs import Folder
 from tests.cli.here import run_here
 from tests.cli.local_process import local
 from tests.harness.http_client import ask

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 from kvstore.api.version import ETCDCTL_VERSION, VERSION
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from kvstore.system import needs_linux
-from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.cli.drawn.comparison import HASTY, Result, compare, listed_difference
 from tests.cli.drawn.lines import Line
 from tests.cli.drawn.twins import PATIENT, Twins, link

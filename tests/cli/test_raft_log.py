@@ -10,17 +10,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cli import log as command
-from kvstore.cli.local_cluster import fault_socket
+from kvstore.cli.local import fault_socket
 from kvstore.cli.raft_log.logs import Cell, Column, Table
 from kvstore.cli.raft_log.operations import Detail, describe
+from kvstore.cluster.credentials.rpc_errors import retry
+from kvstore.cluster.credentials.security import User, enable_auth
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.apply.users import encode_login, encode_operation
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.node.as_user import encode_as
 from kvstore.server.node.request import Kind, encode
 from kvstore.testing import Cluster, FaultMissed, wait_until
-from kvstore.testing.access.rpc_errors import retry
-from kvstore.testing.access.security import User, enable_auth
 from raft import CONF_CHANGE, NORMAL
 from tests.cli.fault_command import HANG_S, connect, fault, serving
 
@@ -156,7 +156,7 @@ def test_lag_needs_root_and_leaves_the_store_as_it_was():
 
 @pytest.mark.medium
 def test_a_lag_that_takes_too_long_is_undone(tmp_path, monkeypatch):
-    monkeypatch.setattr("kvstore.testing.clusters.lag.MAX_LAG_S", 0.0)
+    monkeypatch.setattr("kvstore.cluster.faults.lag.MAX_LAG_S", 0.0)
     with Cluster(3, tmp_path, links=False) as cluster:
         cluster.start()
         with pytest.raises(FaultMissed, match="lower --snapshot-count"):

@@ -11,7 +11,7 @@ from signal import SIGHUP, SIGINT, SIGTERM
 
 import pytest
 
-from kvstore.testing.launch.processes import free_ports
+from kvstore.cluster.processes.launch import free_ports
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.harness.ports import free_base_port
 

@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli import meter
-from kvstore.testing.clusters.cluster import Cluster
+from kvstore.cluster.cluster import Cluster
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment, on_terminal
 
 EVERY_UPDATE = {"TQDM_MININTERVAL": "0"}

@@ -10,8 +10,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 from kvstore.client import AsyncClient, Client
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import PROGRAM
 from tests.client import simulated
 from tests.client.bridge import Bridge, running_loop
 from tests.client.peers import WAIT_S, etcd_binary

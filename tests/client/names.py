@@ -6,8 +6,8 @@ import sys
 from pathlib import Path
 
 from kvstore.client import Client
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import free_ports
 from tests.client.balancer import Balancer
 from tests.client.peers import WAIT_S, eventually, starting_at
 

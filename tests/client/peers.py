@@ -4,7 +4,7 @@ import contextlib
 import os
 import subprocess
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.etcdctl import distro_binary
 
 WAIT_S = 60

@@ -18,8 +18,8 @@ import kvstore
 from kvstore.client.channels import dial
 from kvstore.client.history import REPLAY_OPTIONS
 from kvstore.client.settings import WINDOW_BYTES, Settings
-from kvstore.testing.calls.proxy import OBSERVER
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.cluster.proxies.rpcs.proxy import OBSERVER
 from tests.client.wire import Wire
 
 WAIT_S = 60

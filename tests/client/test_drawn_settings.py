@@ -5,7 +5,7 @@
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.client.drawn.choices import draw, each_alone
 from tests.client.drawn.members import Members
 from tests.client.drawn.trial import Trial

@@ -16,8 +16,8 @@ from kvstore.cli.main import main
 from kvstore.client import AsyncClient, Client, InvalidSetting, Tls, Unreachable, parse_endpoints
 from kvstore.client.retries import MAX_IPV6_ROUNDS, Retries
 from kvstore.client.settings import from_environment
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import free_ports
 
 
 @pytest.mark.parametrize(

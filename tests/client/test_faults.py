@@ -9,7 +9,7 @@ import threading
 import pytest
 
 from kvstore.client import Compacted, LockLost, OutcomeUnknown, RolledBack, Unavailable
-from kvstore.testing.net.links import CLIENTS
+from kvstore.cluster.proxies.links.proxy import CLIENTS
 from tests.client.peers import WAIT_S, eventually, running, starting_at
 
 pytestmark = pytest.mark.long

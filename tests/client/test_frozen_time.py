@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client import timeouts
-from kvstore.testing.launch.processes import free_ports
+from kvstore.cluster.processes.launch import free_ports
 from tests.client.frozen import DATES, HANG_S
 
 ROOT = Path(__file__).parents[2]

@@ -17,10 +17,10 @@ from kvstore.cli.connection import connect, settings_of
 from kvstore.cli.main import main
 from kvstore.client import AsyncClient, Client, ClientError, InvalidSetting
 from kvstore.client.settings import from_environment
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.server.bootstrap import discovery, self_join
 from kvstore.server.flags.settings import build_config
 from kvstore.server.flags.sources import UsageError, parse_command_line, read_settings
-from kvstore.testing.launch.processes import PROGRAM
 from kvstore.text.connection_flags import variable_of
 from tests.client.drawn import files
 from tests.client.drawn.choices import USUAL

@@ -14,8 +14,8 @@ from opentelemetry.sdk.trace import SpanProcessor, TracerProvider
 
 from kvstore.client import Client, Lock, Unavailable
 from kvstore.client.lease import RENEW_AFTER
+from kvstore.cluster.members.probes import metrics
 from kvstore.pb import rpc_pb2
-from kvstore.testing.members.probes import metrics
 from tests.client.peers import WAIT_S, eventually
 
 pytestmark = pytest.mark.medium

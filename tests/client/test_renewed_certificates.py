@@ -9,8 +9,8 @@ import pytest
 
 from kvstore.client import PermissionDenied, Tls, Unavailable
 from kvstore.client.credentials import TlsFiles
+from kvstore.cluster.credentials.security import Certificates
 from kvstore.testing import Cluster, User
-from kvstore.testing.access.security import Certificates
 from kvstore.tls.certificates import CLIENT_USAGE, Authority
 from tests.client.peers import WAIT_S, eventually
 

@@ -11,8 +11,8 @@ import pytest
 from kvstore.api import errors
 from kvstore.api.errors import NOT_SUPPORTED_FOR_LEARNER
 from kvstore.client import Client, OutcomeUnknown, Tls, never_sent, open_channel, prefix_end
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import free_ports
 
 TIMED_OUT = "etcdserver: request timed out"
 Handler = Callable[[bytes, grpc.ServicerContext], bytes]

@@ -17,7 +17,7 @@ from kvstore.client import (
     credentials,
     open_channel,
 )
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.tls import der
 from tests.cli.here import run_here
 from tests.client.drawn import files

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
-from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import OURS_ONLY, Cluster
 
 pytestmark = [OURS_ONLY, pytest.mark.skipif(not shutil.which("node"), reason="needs node")]

@@ -22,7 +22,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kvstore.testing.launch.processes import free_ports, wait_until
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from tests.harness.cluster import Cluster
 
 DEADLINE_S = 120.0

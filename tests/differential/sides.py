@@ -16,8 +16,8 @@ from typing import Any, Self
 import grpc
 
 from kvstore.api.rpcs import find_rpc
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 

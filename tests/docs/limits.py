@@ -9,20 +9,28 @@ from kvstore.pb.rpc_pb2 import TxnRequest
 from kvstore.server import descriptors
 from kvstore.server.apply import checks, operations
 from kvstore.server.auth import passwords, records, tokens
+from kvstore.server.client_port import (
+    connection,
+    http1,
+    listener,
+    protocols,
+    secure,
+    unread,
+    websocket,
+)
 from kvstore.server.config.config import Config
-from kvstore.server.front import connection, http1, listener, protocols, secure, unread, websocket
 from kvstore.server.gateway import app, convert, json_in, json_stream
 from kvstore.server.http2 import head, rate_limit, sending, upload_memory
 from kvstore.server.lease import lessor
 from kvstore.server.main import listeners
-from kvstore.server.members import rules
+from kvstore.server.membership import rules
 from kvstore.server.mvcc import steps
 from kvstore.server.mvcc.keyvalue import length_delimited
 from kvstore.server.mvcc.range import PART_BYTES
 from kvstore.server.node import conf_changes, member, proposals, request
 from kvstore.server.peer import streams
-from kvstore.server.rpc import auth, lanes, reader, snapshot
 from kvstore.server.scheduling import scheduler
+from kvstore.server.services import auth, lanes, reader, snapshot
 from kvstore.server.watch import budget, queue, stream, unsynced
 
 SKIPPED_NESTING = 500

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import yaml
 
-from kvstore.testing.launch.processes import wait_until
-from kvstore.testing.net import unshare
-from kvstore.testing.net.namespaces import Namespaces
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.cluster.proxies.links import unshare
+from kvstore.cluster.proxies.links.namespaces import Namespaces
 from tests.docs.pages import ROOT, blocks, commands
 from tests.docs.terminal import BIN, HANG_S, check
 

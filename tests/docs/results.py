@@ -8,7 +8,7 @@ from jepsen.hunts import cli as hunts
 from jepsen.mutants import cli as mutants
 from jepsen.mutants import registry
 from jepsen.mutants.find import Outcome
-from jepsen.sim import ledger
+from jepsen.simulator import ledger
 from tests.bench.chaos import ledger as chaos
 from tests.scenarios import report as scenarios
 

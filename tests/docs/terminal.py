@@ -9,8 +9,8 @@ import sys
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-from kvstore.cli.local_cluster.ports import DEFAULT_BASE_PORT, client_ports
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.base_port import DEFAULT_BASE_PORT, client_ports
+from kvstore.cluster.processes.launch import wait_until
 from tests.docs import shells
 from tests.docs.pages import OMITTED, ROOT, Block, Command, commands, shows
 from tests.harness.ports import free_base_port

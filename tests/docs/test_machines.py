@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
+from tests.cluster.proxies.nft import why_not
 from tests.docs.pages import ROOT
 from tests.docs.terminal import HANG_S
-from tests.testing.nft import why_not
 
 pytestmark = pytest.mark.long
 

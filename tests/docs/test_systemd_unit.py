@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.launch.processes import START_S, free_ports
+from kvstore.cluster.processes.launch import START_S, free_ports
 
 UNIT = Path(__file__).parents[2] / "docs/kvstore.service"
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.docs.pages import Block, blocks, command, commands, shows
 from tests.docs.shells import SHELLS
 from tests.docs.terminal import HANG_S, READY

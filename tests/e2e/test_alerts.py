@@ -16,8 +16,8 @@ import grpc
 import pytest
 
 from kvstore.cli.main import main
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.prometheus import Scrape, increase, quantile, scrape
 

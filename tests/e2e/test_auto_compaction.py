@@ -5,7 +5,7 @@ from pathlib import Path
 
 import grpc
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.cluster import Cluster
 
 DEADLINE_SECONDS = 60.0

@@ -18,7 +18,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.bench.frames import (
     DATA,
     END_HEADERS,

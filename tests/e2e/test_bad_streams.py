@@ -16,11 +16,11 @@ import grpc
 import h2.events
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
-from tests.server.front.service import RawClient, frame
+from tests.server.client_port.service import RawClient, frame
 
 SECONDS = 60.0
 WATCH = "/etcdserverpb.Watch/Watch"

@@ -13,7 +13,7 @@ import h2.connection
 import h2.events
 import pytest
 
-from kvstore.server.front.http1 import MAX_BODY_BYTES
+from kvstore.server.client_port.http1 import MAX_BODY_BYTES
 from kvstore.server.http2.connection import UNLIMITED
 from tests.e2e.certificates import Authority
 from tests.harness.cluster import Cluster, reference_under_test

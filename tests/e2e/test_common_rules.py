@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client, prefix_end, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.locks import Locks, status_of

@@ -5,7 +5,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.e2e.damage import flip_bit, forge_value
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster

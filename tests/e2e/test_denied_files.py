@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client import Client, ClientError
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.client.peers import eventually
 from tests.harness.cluster import OURS_ONLY, Cluster
 

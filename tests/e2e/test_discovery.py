@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM, wait_until
+from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from tests.e2e.certificates import Authority
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import distro_binary

@@ -14,8 +14,8 @@ from typing import Any
 import grpc
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb.rpc_pb2 import Compare, RangeRequest, RequestOp
-from kvstore.testing.launch.processes import wait_until
 from tests.bench.frames import message, run_load
 from tests.e2e.damage import lose_log_end
 from tests.harness.client import AsyncClient, prefix_end, rpc_pb2

@@ -7,7 +7,7 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM, wait_until
+from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from tests.bench.floods import run_flood, write_keys
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import distro_binary

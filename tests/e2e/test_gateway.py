@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from kvstore.testing.launch.processes import free_ports, wait_until
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from tests.harness.cluster import OURS_ONLY, Cluster, reference_under_test
 from tests.harness.http_client import LineStream, Response, ask
-from tests.server.front.service import RawClient
+from tests.server.client_port.service import RawClient
 
 CORS = "access-control-allow-origin"
 

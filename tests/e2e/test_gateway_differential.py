@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary
 from tests.harness.fixtures import seeds

@@ -4,12 +4,12 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.server.peer import codec
 from kvstore.server.peer.handshake import (
     Verdict,
     encode_response,
 )
-from kvstore.testing.launch.processes import wait_until
 from raft import Message, MessageKind
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.peer_port import connect_as, read_answer, shake_hands

@@ -6,7 +6,7 @@ import socket
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import START_S, wait_until
+from kvstore.cluster.processes.launch import START_S, wait_until
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import ok
 

@@ -14,7 +14,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.client import Client, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line

@@ -6,7 +6,7 @@ Each test uses names of its own on one three-node cluster.
 import contextlib
 import signal
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import EtcdctlStream, error, ok
 from tests.harness.locks import WAIT_SECONDS, Locks, line, wait_for_line

@@ -11,9 +11,9 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.cluster.members import probes
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import health_pb2
-from kvstore.testing.launch.processes import wait_until
-from kvstore.testing.members import probes
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import ok

@@ -6,8 +6,8 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import error, ok
 

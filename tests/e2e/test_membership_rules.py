@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.server.members.rules import MAX_PEER_URLS_BYTES
+from kvstore.server.membership.rules import MAX_PEER_URLS_BYTES
 from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import error, ok
 from tests.harness.growing import UNHEALTHY, GrowingCluster, rejected, until_true

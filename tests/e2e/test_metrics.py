@@ -12,9 +12,9 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.cluster.processes import launch
 from kvstore.pb import rpc_pb2
 from kvstore.server.observability.metric_table import SPECS
-from kvstore.testing.launch import processes
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import distro_binary, ok
@@ -22,7 +22,7 @@ from tests.harness.prometheus import Scrape, increase, scrape
 
 PATIENCE_S = 60
 SNAPSHOT_COUNT = 50
-wait_until = partial(processes.wait_until, poll_s=0.1)
+wait_until = partial(launch.wait_until, poll_s=0.1)
 """Most conditions take a scrape."""
 
 pytestmark = pytest.mark.skipif(

@@ -8,7 +8,7 @@ from random import Random
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM, wait_until
+from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from tests.harness.client import Client
 from tests.harness.cluster import OURS_ONLY, Cluster
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import START_S, STOP_S, wait_until
+from kvstore.cluster.processes.launch import START_S, STOP_S, wait_until
 from tests.harness.client import Client, rpc_pb2
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.prometheus import scrape

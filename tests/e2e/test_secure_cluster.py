@@ -28,9 +28,9 @@ from kvstore.api import errors
 from kvstore.client import Rpcs
 from kvstore.client.channels import dial
 from kvstore.client.credentials import TlsFiles
+from kvstore.cluster.credentials.certs import PEER, SERVER, Folder
+from kvstore.cluster.processes.launch import START_S, wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.access.certs import PEER, SERVER, Folder
-from kvstore.testing.launch.processes import START_S, wait_until
 from kvstore.tls.certificates import CLIENT_USAGE, PEER_USAGE, YEAR, Authority, Pair
 from tests.harness.cluster import reference_under_test
 from tests.harness.etcdctl import distro_binary, error, ok

@@ -14,14 +14,14 @@ import grpc
 import h2.events
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
 from kvstore.server.mvcc.bump import FORCE_BUMP
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import ok
 from tests.harness.prometheus import scrape
-from tests.server.front.service import RawClient
+from tests.server.client_port.service import RawClient
 
 PATIENCE_S = 60
 ESTABLISHED, KEEPALIVE_TIMER = "01", "02"

@@ -13,8 +13,8 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.cluster.processes.launch import PROGRAM, free_ports, wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import PROGRAM, free_ports, wait_until
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.prometheus import Scrape, increase, scrape

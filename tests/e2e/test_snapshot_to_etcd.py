@@ -11,8 +11,8 @@ from urllib.request import Request, urlopen
 import grpc
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb.rpc_pb2 import HashRequest
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.rolling import load

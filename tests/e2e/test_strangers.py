@@ -8,7 +8,7 @@ from urllib.request import urlopen
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.e2e.users import PATIENCE_S, Users
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.http_client import ask

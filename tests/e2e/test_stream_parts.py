@@ -15,9 +15,9 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from kvstore.api.rpcs import find_rpc
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.pb import election_pb2, rpc_pb2
 from kvstore.server.watch.history import CATCH_UP_BYTES, CATCH_UP_REVISIONS, SHORT_EVENTS
-from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.client import prefix_end, put_op
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import distro_binary

@@ -14,8 +14,8 @@ import urllib.request
 import pytest
 
 from kvstore.client import Client, Unavailable
-from kvstore.testing.launch.environment import child_environment
-from kvstore.testing.launch.processes import free_ports, wait_until
+from kvstore.cluster.processes.environment import child_environment
+from kvstore.cluster.processes.launch import free_ports, wait_until
 
 pytestmark = pytest.mark.medium
 

@@ -9,10 +9,10 @@ import pytest
 from kvstore.api.errors import COMPACTED
 from kvstore.client import Client
 from kvstore.client.credentials import TlsFiles
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.server.front.unread import LIMIT_BYTES as UNREAD_LIMIT_BYTES
+from kvstore.server.client_port.unread import LIMIT_BYTES as UNREAD_LIMIT_BYTES
 from kvstore.server.watch.budget import LIMIT_BYTES
-from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.harness import secure, unread
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import EtcdctlStream

@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
+from kvstore.cluster.processes.launch import Member, wait_until
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.peer.codec import encode_message
-from kvstore.testing.launch.processes import Member, wait_until
 from raft import NORMAL, Message, MessageKind
 from tests.harness.cluster import Cluster
 from tests.harness.peer_port import connect_as

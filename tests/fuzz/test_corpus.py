@@ -12,7 +12,7 @@ import pytest
 from jepsen.fuzz.attempt import MAX_BYTES, Target, TooLarge, TooSlow, attempt
 from jepsen.fuzz.inputs import joined, pieces
 from jepsen.fuzz.table import TARGETS
-from tests.jepsen.commands import jepsen_here
+from tests.harness.chaos import jepsen_here
 
 FOUND = Path(__file__).parent / "found"
 FINDS = sorted(path for path in FOUND.glob("*/*") if path.is_file())

@@ -12,7 +12,7 @@ from collections import Counter
 from pathlib import Path
 from types import FrameType, FunctionType, MethodType
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 
 PROGRAM = (sys.executable, "-P", __file__, "server")
 

@@ -15,7 +15,7 @@ import pytest
 
 from jepsen.hunts.base import Server
 from jepsen.hunts.processes import ConnectedCluster
-from kvstore.testing.launch.processes import PROGRAM, START_S, wait_until
+from kvstore.cluster.processes.launch import PROGRAM, START_S, wait_until
 from tests.harness.client import Client
 from tests.harness.etcdctl import EtcdctlStream, distro_binary, run_etcdctl
 

@@ -19,7 +19,7 @@ import pytest
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import open_channel
 from kvstore.pb import rpc_pb2
-from kvstore.server.front.messages import MAX_RECV_BYTES, framed
+from kvstore.server.client_port.messages import MAX_RECV_BYTES, framed
 from kvstore.server.http2 import frames
 from kvstore.server.http2.hpack import literal
 

@@ -32,7 +32,7 @@ LONG_TESTS = (
     "client/test_library_versions.py::test_an_idle_library_changes_nothing",
     "clients/test_other_python_clients.py",
     # The server under faults.
-    "jepsen/chaos/test_chaos.py::test_under_all_faults_and_all_workloads_every_promise_is_kept",
+    "jepsen/rounds/test_chaos.py::test_under_all_faults_and_all_workloads_every_promise_is_kept",
     "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[kill-",
     "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[restore-",
     "jepsen/power/test_power.py",
@@ -44,9 +44,9 @@ LONG_TESTS = (
     "server/storage/",
     # Users' programs under faults.
     "docs/test_tutorials.py::test_the_readmes_test_fails_as_shown",
-    "jepsen/programs/test_examples.py::test_the_bug_is_found",
-    "jepsen/programs/test_examples.py::test_the_twin_passes[cache]",
-    "jepsen/programs/test_examples.py::test_the_twin_passes[invoices]",
+    "kvstore/testing/chaos/test_examples.py::test_the_bug_is_found",
+    "kvstore/testing/chaos/test_examples.py::test_the_twin_passes[cache]",
+    "kvstore/testing/chaos/test_examples.py::test_the_twin_passes[invoices]",
 )
 """Each entry stands for the tests whose id, after ``tests/``, begins with it."""
 RELEASES_IN_BETWEEN = list(RELEASES)[1:-1]

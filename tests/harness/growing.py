@@ -12,7 +12,7 @@ from pathlib import Path
 
 import grpc
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import ok
 

@@ -9,8 +9,8 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from kvstore.client import Client, ClientError
+from kvstore.cluster.processes.launch import PROGRAM, Member, Place, free_ports, wait_until
 from kvstore.server.peer.handshake import CLUSTER_INCARNATION_HEADER
-from kvstore.testing.launch.processes import PROGRAM, Member, Place, free_ports, wait_until
 from tests.harness.etcdctl import run_etcdctl
 
 WAIT_S = 120

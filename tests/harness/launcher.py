@@ -21,9 +21,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from kvstore.testing.launch.environment import child_environment
-from kvstore.testing.launch.process_group import ProcessGroup
-from kvstore.testing.launch.processes import PROGRAM, START_S
+from kvstore.cluster.processes.environment import child_environment
+from kvstore.cluster.processes.launch import PROGRAM, START_S
+from kvstore.cluster.processes.process_group import ProcessGroup
 
 SERVERS = 2
 """A fork keeps its parent's seed for hashing. With only one seed, no test would notice that the

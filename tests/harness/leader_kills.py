@@ -14,9 +14,9 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.cluster.members import probes
+from kvstore.cluster.proxies.links.proxy import CLIENTS, Link
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.members import probes
-from kvstore.testing.net.links import CLIENTS, Link
 from tests.harness.prometheus import Scrape, parse
 from tests.upgrade.versions import PRESENT, Version
 

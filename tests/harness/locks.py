@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 
 from kvstore.api.rpcs import find_rpc
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import election_pb2, rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client
 
 WAIT_SECONDS = 60.0

@@ -1,6 +1,6 @@
 """Ports for ``kvstore local``, which derives its members' ports from one base port."""
 
-from kvstore.testing.launch.processes import PORTS_OF_A_PROCESS, free_ports
+from kvstore.cluster.processes.launch import PORTS_OF_A_PROCESS, free_ports
 
 
 def free_base_port(size=3):

@@ -7,7 +7,7 @@ import typing
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
-from kvstore.testing.recording import calls, records, run
+from kvstore.cluster.recording import calls, records, run
 
 CLASSES = {**vars(calls), **vars(records), **vars(run)}
 hints = functools.cache(typing.get_type_hints)

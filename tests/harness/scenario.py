@@ -4,17 +4,17 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from jepsen.sim.cli import parser, plans_of
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation
+from jepsen.simulator.cli import parser, plans_of
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import Simulation
 from kvstore.api.errors import (
     Status,
 )
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import Node
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 
 SCENARIOS: list[Scenario] = []
 """The scenarios that the running test has created."""

@@ -7,10 +7,10 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.lease.lessor import RENEW_EXPIRED
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import (
+from kvstore.testing.simulation.machines.node import (
     Node,
 )
-from kvstore.testing.world.rpc import Exchange
+from kvstore.testing.simulation.machines.rpc import Exchange
 from tests.harness.scenario import Scenario
 
 LONG_S = 600

@@ -5,14 +5,14 @@ from collections.abc import Sequence
 
 from google.protobuf.message import Message
 
-from jepsen.sim.calls import unary
+from jepsen.simulator.calls import unary
 from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
-from kvstore.server.front.messages import unframed
+from kvstore.server.client_port.messages import unframed
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.server.watch.stream import WatchStream
-from kvstore.testing.world.node import Node
+from kvstore.testing.simulation.machines.node import Node
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_leases import renew as begin_renewal
 

@@ -10,7 +10,7 @@ import grpc
 
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import Tls, open_channel
-from kvstore.testing.access.certs import Folder, make_certificates
+from kvstore.cluster.credentials.certs import Folder, make_certificates
 from tests.harness.client import Calls, Client
 from tests.harness.cluster import Cluster
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.processes.launch import PROGRAM, STOP_S, wait_until
 from kvstore.testing import Cluster, MemberEnded
-from kvstore.testing.launch.processes import PROGRAM, STOP_S, wait_until
 from tests.harness.launcher import ForkedGroup
 
 pytestmark = [
@@ -88,7 +88,7 @@ def test_what_a_fork_cannot_imitate_gets_a_real_start(tmp_path, launcher, comman
 KILLED = """
 import os, pathlib, signal, sys
 from kvstore.testing import Cluster
-from kvstore.testing.launch import processes
+from kvstore.cluster.processes import processes
 from tests.harness.launcher import Launcher
 
 processes.ProcessGroup = launcher = Launcher()

@@ -11,7 +11,7 @@ import threading
 import grpc
 from google.protobuf.json_format import MessageToJson
 
-from kvstore.server.front.messages import framed
+from kvstore.server.client_port.messages import framed
 from kvstore.server.http2 import frames
 from kvstore.server.http2.hpack import literal
 

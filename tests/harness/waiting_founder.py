@@ -3,7 +3,7 @@
 import sys
 
 from kvstore.server.config.config import Config
-from kvstore.server.members.ids import compute_member_id
+from kvstore.server.membership.ids import compute_member_id
 from tests.harness.hosts import WAIT_S, Host, Hosts, start_all
 
 HAS_MET = "This directory has met the cluster"

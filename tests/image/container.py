@@ -14,7 +14,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.docs.pages import ROOT
 
 HANG_S = 120

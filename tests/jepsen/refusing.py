@@ -62,7 +62,7 @@ def _status_for(rpc_path: str, control: Path) -> Status | None:
 
 def _serve(control: Path, arguments: list[str]) -> int:
     from kvstore.cli.main import main
-    from kvstore.server.front.router import GrpcRouter
+    from kvstore.server.client_port.router import GrpcRouter
 
     serve_call, serve_stream = GrpcRouter.call, GrpcRouter.open_stream
 

@@ -3,16 +3,16 @@
 from dataclasses import replace
 from random import Random
 
-from jepsen.chaos.faults import FAULTS
 from jepsen.checkers import linearizable, revisions
 from jepsen.history import Op, Outcome, Record
 from jepsen.report import html
 from jepsen.verdict import Finding, Verdict
+from kvstore.cluster.recording.calls import Call, Hit
+from kvstore.cluster.recording.records import Fault, Sample, Validity
+from kvstore.cluster.recording.run import Exit, Line, Process, Recording
+from kvstore.nemesis.faults import FAULTS
 from kvstore.testing.checks.finding import Finding as Incident
 from kvstore.testing.checks.finding import Found, Level
-from kvstore.testing.recording.calls import Call, Hit
-from kvstore.testing.recording.records import Fault, Sample, Validity
-from kvstore.testing.recording.run import Exit, Line, Process, Recording
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
 
 MS, S = 1_000_000, 1_000_000_000

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from tests.jepsen.commands import ENVIRONMENT
+from tests.harness.chaos import ENVIRONMENT
 
 SMALL = ("--seed=1", "--size=1", "--fault-seconds=0.3", "--pause-seconds=0.1")
 SERVICE = ("--", "sh", "-c", "while :; do etcdctl put alive $KVSTORE_COPY; sleep 0.2; done")

@@ -8,14 +8,14 @@ from typing import Any
 import pytest
 
 from jepsen import history
-from jepsen.chaos.judging import judge
-from jepsen.chaos.recorder import Recorder
-from jepsen.chaos.runner import HISTORY
-from jepsen.check import main
+from jepsen.cli.check import main
 from jepsen.history import CallCount, Op, Outcome, Record
 from jepsen.report.terminal import summary
+from jepsen.rounds.judging import judge
+from jepsen.rounds.recorder import Recorder
+from jepsen.runner import HISTORY
 from jepsen.workloads import WORKLOADS
-from kvstore.testing.recording.records import Fault
+from kvstore.cluster.recording.records import Fault
 
 CALLS = CallCount("KV/Txn", 0, 2005, sent=1, succeeded=1)
 

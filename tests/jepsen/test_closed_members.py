@@ -10,12 +10,12 @@ from contextlib import closing, contextmanager
 
 import pytest
 
-from jepsen.chaos.nemesis import start_cluster
-from jepsen.programs.plan import Plan
 from kvstore.client import Client
+from kvstore.cluster.credentials.security import Certificates
+from kvstore.cluster.proxies.rpcs import own_user
+from kvstore.nemesis.driver import start_cluster
 from kvstore.system import procfs
-from kvstore.testing.access.security import Certificates
-from kvstore.testing.calls import own_user
+from kvstore.testing.chaos.plan import Plan
 from tests.harness.etcdctl import distro_binary
 from tests.harness.linux import only_on_linux
 

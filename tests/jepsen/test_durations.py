@@ -8,7 +8,7 @@ import pytest
 UNITS_S = {"minutes": 60, "days": 86_400}
 
 
-@pytest.mark.parametrize("module", ["cli.arguments", "sim.cli", "soak.cli", "fuzz.cli"])
+@pytest.mark.parametrize("module", ["cli.arguments", "simulator.cli", "soak.cli", "fuzz.cli"])
 def test_a_duration_may_have_a_unit(module):
     durations = [
         action

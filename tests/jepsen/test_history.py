@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from jepsen import history, verdict
 from jepsen.history import Op, Outcome
 from jepsen.verdict import Verdict
-from kvstore.testing.recording.records import Fault, Sample, Validity
+from kvstore.cluster.recording.records import Fault, Sample, Validity
 
 texts = st.text(max_size=20)
 times = st.integers(0, 1 << 62)

@@ -7,10 +7,10 @@ from xml.etree import ElementTree
 
 import pytest
 
-from jepsen.chaos import interrupts
-from jepsen.report import junit
+from kvstore.nemesis import interrupts
 from kvstore.testing import wait_until
-from tests.jepsen.commands import HANG_S, start
+from kvstore.testing.report import junit
+from tests.harness.chaos import HANG_S, start
 from tests.jepsen.small_runs import SERVICE, SMALL, leaked_processes, marked
 
 

@@ -7,8 +7,8 @@ import subprocess
 from contextlib import contextmanager
 
 from kvstore import testing
-from kvstore.testing.kube.control_plane import store_flags
-from kvstore.testing.kube.programs import APISERVER, ASSETS, KUBECTL, find, require
+from kvstore.cluster.kubernetes.control_plane import store_flags
+from kvstore.cluster.kubernetes.programs import APISERVER, ASSETS, KUBECTL, find, require
 
 OLDEST_APISERVER = (1, 30)
 STOP_SECONDS = 90.0

@@ -8,8 +8,8 @@ import threading
 import time
 from pathlib import Path
 
-from kvstore.testing.kube import api as client
-from kvstore.testing.kube.api import MERGE, Api, ApiError
+from kvstore.cluster.kubernetes import api as client
+from kvstore.cluster.kubernetes.api import MERGE, Api, ApiError
 
 MAPS = "/api/v1/namespaces/default/configmaps"
 LEASES = "/apis/coordination.k8s.io/v1/namespaces/default/leases"

@@ -18,9 +18,9 @@ from concurrent.futures import ThreadPoolExecutor
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
+from kvstore.cluster.kubernetes.api import ApiError
+from kvstore.cluster.kubernetes.programs import ControlPlaneError
 from kvstore.testing import Cluster, ControlPlane, wait_until
-from kvstore.testing.kube.api import ApiError
-from kvstore.testing.kube.programs import ControlPlaneError
 
 OWN, GATEWAY, FOREIGN = "192.0.2.1", "192.0.2.2", "203.0.113.7"
 POD, NODE = "203.0.113.8", "203.0.113.9"

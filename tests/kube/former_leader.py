@@ -5,8 +5,8 @@ import os
 import sys
 import time
 
-from kvstore.testing.kube import api as client
-from kvstore.testing.kube.api import MERGE, ApiError
+from kvstore.cluster.kubernetes import api as client
+from kvstore.cluster.kubernetes.api import MERGE, ApiError
 from tests.kube.controllers import COPY, LEASES, MAPS, ROUNDS, api
 
 LEASE_S = 3

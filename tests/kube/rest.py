@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from typing import Any
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.testing import ControlPlane
-from kvstore.testing.launch.processes import wait_until
 
 CALL_SECONDS = 60.0
 RECONNECT_SECONDS = 0.1

@@ -13,8 +13,8 @@ import sys
 import threading
 import time
 
-from kvstore.testing.kube import api as client
-from kvstore.testing.kube.api import HOST, JSON, MERGE, ApiError
+from kvstore.cluster.kubernetes import api as client
+from kvstore.cluster.kubernetes.api import HOST, JSON, MERGE, ApiError
 from tests.kube.controllers import MAPS, ROUNDS, api
 
 WIDGETS = "/apis/example.test/v1/namespaces/default/widgets"

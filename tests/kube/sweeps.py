@@ -4,7 +4,7 @@ import re
 import sys
 from pathlib import Path
 
-from tests.jepsen.commands import ENVIRONMENT, chaos
+from tests.harness.chaos import ENVIRONMENT, chaos
 from tests.kube.control_plane import without_controllers
 
 ROOT = Path(__file__).parents[2]

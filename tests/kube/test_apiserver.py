@@ -18,7 +18,7 @@ from typing import Any
 
 import pytest
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.cluster import reference_under_test
 from tests.harness.secure import SecureCluster, make
 from tests.kube.control_plane import ControlPlane, missing, version

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.bench import apiserver
 from tests.kube.control_plane import missing
 

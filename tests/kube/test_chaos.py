@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.kube.programs import KUBECTL, require
-from tests.jepsen.commands import ENVIRONMENT, chaos
+from kvstore.cluster.kubernetes.programs import KUBECTL, require
+from tests.harness.chaos import ENVIRONMENT, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():

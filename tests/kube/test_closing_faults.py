@@ -4,8 +4,8 @@ import sys
 
 import pytest
 
+from tests.harness.chaos import ENVIRONMENT, chaos
 from tests.harness.recordings import load
-from tests.jepsen.commands import ENVIRONMENT, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():
@@ -14,7 +14,7 @@ if WHY_NOT := missing():
 BACKS_OFF = """
 import contextlib, json, os, threading, time
 from pathlib import Path
-from kvstore.testing.kube.api import Api, ApiError
+from kvstore.cluster.kubernetes.api import Api, ApiError
 config = json.loads((path := Path(os.environ["KUBECONFIG"])).read_text())
 port = int(config["clusters"][0]["cluster"]["server"].rpartition(":")[2])
 api = Api(port, path.with_name("ca.crt"), config["users"][0]["user"]["token"])

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.jepsen.commands import ENVIRONMENT, chaos
+from tests.harness.chaos import ENVIRONMENT, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():

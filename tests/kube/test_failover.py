@@ -10,7 +10,7 @@ from pathlib import Path
 import grpc
 import grpc.aio
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.cluster import Cluster, progress_flag, reference_under_test
 from tests.kube.client import Resource
 from tests.kube.watch_cache import WatchCache, as_objects

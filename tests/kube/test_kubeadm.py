@@ -10,7 +10,7 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import free_ports, wait_until
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from tests.harness.client import rpc_pb2
 from tests.harness.cluster import Cluster, reference_under_test
 

@@ -5,9 +5,14 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.kubernetes import nodes
+from kvstore.cluster.kubernetes.programs import (
+    CONTROLLER_MANAGER,
+    SCHEDULER,
+    ControlPlaneError,
+    find,
+)
 from kvstore.testing import Cluster, ControlPlane, wait_until
-from kvstore.testing.kube import nodes
-from kvstore.testing.kube.programs import CONTROLLER_MANAGER, SCHEDULER, ControlPlaneError, find
 from tests.kube.control_plane import missing
 
 LACKING = [f"there is no {name}" for name in (CONTROLLER_MANAGER, SCHEDULER) if not find(name)]

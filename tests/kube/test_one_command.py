@@ -17,15 +17,15 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.kubernetes.programs import KUBECTL, require
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.system import process_table
 from kvstore.testing import Cluster, ControlPlane
-from kvstore.testing.kube.programs import KUBECTL, require
-from kvstore.testing.launch.processes import free_ports
 from tests.cli.local.project import Project
 from tests.cli.local_process import local
 from tests.clients.install import KUBERNETES
 from tests.docs.pages import blocks, command, commands, shows
-from tests.jepsen.commands import ENVIRONMENT, EXAMPLES, chaos
+from tests.harness.chaos import ENVIRONMENT, EXAMPLES, chaos
 from tests.kube.control_plane import missing, without_controllers
 
 if WHY_NOT := missing():

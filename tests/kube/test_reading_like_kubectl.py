@@ -4,9 +4,9 @@ import subprocess
 
 import pytest
 
-from kvstore.testing.kube import manifests
-from kvstore.testing.kube.programs import KUBECTL, find
-from tests.testing.kube.drawn import SCALARS, draw_file
+from kvstore.cluster.kubernetes import manifests
+from kvstore.cluster.kubernetes.programs import KUBECTL, find
+from tests.cluster.kubernetes.drawn import SCALARS, draw_file
 
 if not (PROGRAM := find(KUBECTL)):
     pytest.skip("there is no kubectl", allow_module_level=True)

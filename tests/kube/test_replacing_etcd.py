@@ -10,7 +10,7 @@ import sys
 import pytest
 import yaml
 
-from kvstore.testing.launch.processes import START_S, wait_until
+from kvstore.cluster.processes.launch import START_S, wait_until
 from tests.harness.etcdctl import distro_binary, ok
 from tests.harness.secure import SecureCluster, make
 from tests.kube.control_plane import ControlPlane, missing

@@ -15,14 +15,14 @@ from random import Random
 import h2.connection
 import pytest
 
+from kvstore.cluster.kubernetes.api import HOST, MERGE, Api, ApiError
+from kvstore.cluster.kubernetes.programs import KUBECTL, require
+from kvstore.cluster.kubernetes.proxy import bodies
+from kvstore.cluster.proxies.rpcs.activity import Activity
+from kvstore.nemesis import kubernetes_kinds
+from kvstore.nemesis.kind import Scene
+from kvstore.nemesis.settling import Settling
 from kvstore.testing import Cluster, ControlPlane, FaultMissed, FaultUnavailable, wait_until
-from kvstore.testing.calls.activity import Activity
-from kvstore.testing.kinds import kubernetes_kinds
-from kvstore.testing.kinds.kind import Scene
-from kvstore.testing.kinds.settling import Settling
-from kvstore.testing.kube.api import HOST, MERGE, Api, ApiError
-from kvstore.testing.kube.programs import KUBECTL, require
-from kvstore.testing.kube.proxy import bodies
 from tests.kube.control_plane import missing
 
 if WHY_NOT := missing():
@@ -397,7 +397,7 @@ def test_protobuf_lists_and_watches_are_recorded_with_their_revisions(plane, map
 WRITER = """
 import json, os, sys, time
 from pathlib import Path
-from kvstore.testing.kube.api import Api
+from kvstore.cluster.kubernetes.api import Api
 config = json.loads(Path(os.environ["KUBECONFIG"]).read_text())
 port = int(config["clusters"][0]["cluster"]["server"].rpartition(":")[2])
 api, maps = Api(port, sys.argv[1], config["users"][0]["user"]["token"]), sys.argv[2]

@@ -8,7 +8,7 @@ import secrets
 import sys
 import time
 
-from kvstore.testing.kube.api import MERGE, ApiError
+from kvstore.cluster.kubernetes.api import MERGE, ApiError
 from tests.kube.controllers import MAPS, ROUNDS, api
 
 WIDGETS = "/apis/example.test/v1/namespaces/default/widgets"

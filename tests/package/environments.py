@@ -16,7 +16,7 @@ import pytest
 from packaging.requirements import Requirement
 
 from jepsen.commands import end
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())

@@ -36,7 +36,7 @@ def use(r: Raft, m: Message, stored: list[tuple[int, int, bytes]]) -> None:
 
 SERVER = """
 from kvstore.pb.rpc_pb2 import ResponseHeader
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.terms import Position
 from kvstore.server.node.member import Member
 
 def serve(member: Member) -> None:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.harness.linux import only_on_linux
 from tests.readers.verdict import compare
 from tests.upgrade.versions import unpack

@@ -5,8 +5,8 @@ import pytest
 from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import ELECTION_S
-from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
+from kvstore.testing.simulation.machines.node import ELECTION_S
+from kvstore.testing.simulation.machines.outside import CHECKPOINT_INTERVAL_S
 from tests.harness import scenario_requests
 from tests.harness.sampling import rest_long
 from tests.harness.scenario import Scenario

@@ -9,8 +9,8 @@ from typing import Any
 import grpc
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Client, put_op
 from tests.harness.locks import Locks, status_of
 

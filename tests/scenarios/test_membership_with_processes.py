@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from kvstore.testing.launch.processes import wait_until
-from kvstore.testing.members import probes
+from kvstore.cluster.members import probes
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.growing import GrowingCluster, rejected
 
 IN_SYNC = "etcdserver: can only promote a learner member which is in sync with leader"

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.chaos.client import Connection, Failed
 from jepsen.history import Outcome
 from jepsen.hunts.base import ClusterFactory, Server
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered
 from jepsen.hunts.reads import leader_paused_between_a_read_and_its_repetition
+from jepsen.rounds.client import Connection, Failed
 from kvstore.api.errors import Status
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.cluster.proxies.links.proxy import OUTSIDE, Link, Links
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
-from kvstore.testing.net.links import OUTSIDE, Link, Links
-from kvstore.testing.world.node import ELECTION_S, Node
+from kvstore.testing.simulation.machines.node import ELECTION_S, Node
 from tests.harness import scenario_requests
 from tests.harness.client import put_op
 from tests.harness.sampling import rest_long

@@ -4,8 +4,8 @@ from kvstore.api.errors import Status
 from kvstore.pb import lock_pb2, rpc_pb2
 from kvstore.server.node.applied import load_applied
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import Node
-from kvstore.testing.world.rpc import OK
+from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.rpc import OK
 from tests.harness import scenario_requests
 from tests.harness.scenario import Scenario
 

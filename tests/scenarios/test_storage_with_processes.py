@@ -12,11 +12,11 @@ import grpc
 import pytest
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, watch_call
-from jepsen.power import disk
-from jepsen.power.disk import PowerDisk
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.nemesis.faults import power_disk
+from kvstore.nemesis.faults.power_disk import PowerDisk
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.process import FATAL_EXIT
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import put_op
 from tests.scenarios.watches import events_until
 
@@ -131,7 +131,7 @@ def _sync(folder: Path) -> None:
     os.close(descriptor)
 
 
-@pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "-")
+@pytest.mark.skipif(bool(power_disk.missing()), reason=power_disk.missing() or "-")
 def test_scenario_16596_a_power_cut_during_the_first_start(
     power: PowerDisk, tmp_path: Path
 ) -> None:
@@ -212,7 +212,7 @@ def test_scenarios_11888_18055_13933_killed_around_the_receipt_of_snapshots(
         assert three.same_hash()
 
 
-@pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "-")
+@pytest.mark.skipif(bool(power_disk.missing()), reason=power_disk.missing() or "-")
 def test_scenario_32_a_device_that_fails_ends_the_member(power: PowerDisk, tmp_path: Path) -> None:
     """Scenario 32: writes and syncs are I/O errors from one moment on; the member answers no
     write, and ends by itself."""

@@ -7,7 +7,7 @@ from functools import partial
 import grpc
 
 from jepsen.hunts.processes import PATIENCE_S, Processes, watch_call
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.harness.client import Client
 from tests.scenarios.watches import events_of, events_until
 

@@ -4,8 +4,8 @@ import math
 
 from kvstore.server.apply.applier import Applier
 from kvstore.server.auth.tokens import SimpleTokens
-from kvstore.server.front.router import MAX_RECV_BYTES, GrpcRouter
-from kvstore.server.front.unread import UnreadResponses
+from kvstore.server.client_port.router import MAX_RECV_BYTES, GrpcRouter
+from kvstore.server.client_port.unread import UnreadResponses
 from kvstore.server.node.member import Member
 from kvstore.server.scheduling.scheduler import Scheduler
 

@@ -4,11 +4,11 @@ import asyncio
 
 import pytest
 
-from jepsen.sim import cli
-from jepsen.sim.mistakes import upkeep
-from jepsen.sim.mistakes.run import MISTAKES, Mistakes
-from jepsen.sim.mistakes.site import PATIENCE_S
-from jepsen.sim.plan import Plan
+from jepsen.simulator import cli
+from jepsen.simulator.operator_errors import upkeep
+from jepsen.simulator.operator_errors.run import MISTAKES, Mistakes
+from jepsen.simulator.operator_errors.site import PATIENCE_S
+from jepsen.simulator.plan import Plan
 from kvstore.pb import rpc_pb2
 from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.sockets import PEER_TIMEOUT_S

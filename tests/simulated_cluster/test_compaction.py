@@ -5,7 +5,7 @@ import pytest
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import COMPACT_BATCH
+from kvstore.testing.simulation.machines.node import COMPACT_BATCH
 from tests.harness.scenario import Scenario
 
 WRITES = 10 * COMPACT_BATCH

@@ -2,11 +2,11 @@
 
 import pytest
 
-from kvstore.server.members.changes import encode_update
+from kvstore.server.membership.changes import encode_update
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import ELECTION_S
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.node import ELECTION_S
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from tests.harness.scenario import Scenario
 
 

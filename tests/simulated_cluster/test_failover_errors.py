@@ -5,8 +5,8 @@ import pytest
 from kvstore.api.errors import NO_LEADER, Code
 from kvstore.pb import election_pb2, lock_pb2, rpc_pb2
 from kvstore.server.observability.health import HealthChecks
-from kvstore.testing.world.node import ELECTION_S
-from kvstore.testing.world.rpc import Exchange
+from kvstore.testing.simulation.machines.node import ELECTION_S
+from kvstore.testing.simulation.machines.rpc import Exchange
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_requests import grant
 

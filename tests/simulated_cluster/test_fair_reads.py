@@ -29,13 +29,13 @@ from kvstore.pb.rpc_pb2 import (
 )
 from kvstore.server.apply.operations import delete_range_steps, run_to_end
 from kvstore.server.auth.checks import RULES
-from kvstore.server.front.calls import Call, Plan
+from kvstore.server.client_port.calls import Call, Plan
 from kvstore.server.mvcc.steps import SLICE_KEYS, Steps
-from kvstore.server.rpc import lanes
-from kvstore.server.rpc.kv import FAST_GET_BYTES
-from kvstore.server.rpc.reader import SLOTS_PER_CLIENT, Read
 from kvstore.server.scheduling.scheduler import BUDGET_S
-from kvstore.testing.world.rpc import OK
+from kvstore.server.services import lanes
+from kvstore.server.services.kv import FAST_GET_BYTES
+from kvstore.server.services.reader import SLOTS_PER_CLIENT, Read
+from kvstore.testing.simulation.machines.rpc import OK
 from tests.harness.sampling import rest_long
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_users import change

@@ -23,9 +23,9 @@ from kvstore.server.node import state_machine
 from kvstore.server.node.as_user import UNCHECKED, encode_as
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from kvstore.server.rpc import kv
+from kvstore.server.services import kv
 from kvstore.server.storage.backend.contract import REVISIONS
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from tests.harness.kv_member import delete_op, put_op, range_op
 from tests.harness.scenario import SCENARIOS, Scenario
 from tests.harness.scenario_users import carry_out, change, log_in

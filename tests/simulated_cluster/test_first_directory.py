@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
-from jepsen.sim import cli
-from jepsen.sim.mistakes import upkeep
-from jepsen.sim.mistakes.run import Mistakes
-from jepsen.sim.plan import Plan
+from jepsen.simulator import cli
+from jepsen.simulator.operator_errors import upkeep
+from jepsen.simulator.operator_errors.run import Mistakes
+from jepsen.simulator.plan import Plan
 from kvstore.pb import rpc_pb2
 from kvstore.server.identity.founding import Founding
 

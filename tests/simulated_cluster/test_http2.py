@@ -2,12 +2,12 @@
 
 import pytest
 
-from jepsen.sim.calls import call_to, unary
+from jepsen.simulator.calls import call_to, unary
 from kvstore.api.errors import Code, Status
 from kvstore.pb import rpc_pb2
-from kvstore.testing.world.http2 import WINDOWS
-from kvstore.testing.world.random_config import RandomConfig
-from kvstore.testing.world.rpc import OK, REFUSED
+from kvstore.testing.simulation.machines.http2 import WINDOWS
+from kvstore.testing.simulation.machines.random_config import RandomConfig
+from kvstore.testing.simulation.machines.rpc import OK, REFUSED
 from tests.harness.scenario import Scenario
 
 RANGE, PUT, WATCH = (f"/etcdserverpb.{name}" for name in ("KV/Range", "KV/Put", "Watch/Watch"))

@@ -4,9 +4,9 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen.sim.simulator import Simulation
+from jepsen.simulator.simulator import Simulation
 from kvstore.pb.rpc_pb2 import MemberAddRequest
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from raft import untagged
 from tests.harness.scenario import Scenario, plans
 from tests.harness.scenario_requests import call, put

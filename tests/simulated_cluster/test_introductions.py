@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.server.identity.processes import HEAD_START_S
 from kvstore.server.identity.values import decode_introduction, encode
-from kvstore.server.members.incarnation import DirectoryIncarnation
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.incarnation import DirectoryIncarnation
+from kvstore.server.membership.terms import Position
 from kvstore.server.node.retirement import REFUSED_LIMIT_S
 from tests.harness.scenario import Scenario
 

@@ -3,10 +3,10 @@
 import pytest
 
 from kvstore.api.errors import NO_LEADER, TIMEOUT, Status
-from kvstore.server.front import pipelined
-from kvstore.server.rpc import renewals
-from kvstore.testing.world.node import ELECTION_S, REQUEST_TIMEOUT_S
-from kvstore.testing.world.rpc import OK, WINDOW
+from kvstore.server.client_port import pipelined
+from kvstore.server.services import renewals
+from kvstore.testing.simulation.machines.node import ELECTION_S, REQUEST_TIMEOUT_S
+from kvstore.testing.simulation.machines.rpc import OK, WINDOW
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_leases import MIN_TTL_S, PATH, KeepAlive, grant, grant_many, revoke
 

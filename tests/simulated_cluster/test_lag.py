@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.api.errors import REQUEST_TOO_MANY_REQUESTS, Code, EtcdError
 from kvstore.server.node.member import MAX_APPLY_LAG
-from kvstore.testing.world.random_config import TICK_S
+from kvstore.testing.simulation.machines.random_config import TICK_S
 from tests.harness.scenario import Scenario
 
 

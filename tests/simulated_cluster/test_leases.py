@@ -8,9 +8,9 @@ from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import SPREAD_MIN_LEASES, SPREAD_PER_SECOND, Lessor
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import ELECTION_S, Node
-from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
-from kvstore.testing.world.random_config import TICK_S
+from kvstore.testing.simulation.machines.node import ELECTION_S, Node
+from kvstore.testing.simulation.machines.outside import CHECKPOINT_INTERVAL_S
+from kvstore.testing.simulation.machines.random_config import TICK_S
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_leases import LONG_S, MIN_TTL_S, grant, renew, revoke
 

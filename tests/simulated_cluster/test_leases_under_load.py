@@ -2,14 +2,14 @@
 
 import pytest
 
-from jepsen.sim.lease_bounds import backlog, check_lease_bounds
+from jepsen.simulator.lease_bounds import backlog, check_lease_bounds
 from kvstore.pb import rpc_pb2
 from kvstore.server.lease.lessor import EXPIRED_LIMIT
 from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.node import ELECTION_S
-from kvstore.testing.world.outside import CHECKPOINT_INTERVAL_S
-from kvstore.testing.world.random_config import TICK_S
+from kvstore.testing.simulation.machines.node import ELECTION_S
+from kvstore.testing.simulation.machines.outside import CHECKPOINT_INTERVAL_S
+from kvstore.testing.simulation.machines.random_config import TICK_S
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_leases import LONG_S, MIN_TTL_S, KeepAlive, grant, grant_many, renew
 

@@ -12,13 +12,13 @@ from typing import Any
 
 import pytest
 
-from jepsen.sim.calls import unary
+from jepsen.simulator.calls import unary
 from kvstore.api.errors import ELECTION_NOT_LEADER, LOCK_SESSION_EXPIRED, Status
 from kvstore.pb import election_pb2, lock_pb2
-from kvstore.server.rpc import waiters
 from kvstore.server.scheduling.scheduler import BUDGET_S
-from kvstore.testing.world.node import REQUEST_TIMEOUT_S, Node
-from kvstore.testing.world.rpc import OK, Exchange
+from kvstore.server.services import waiters
+from kvstore.testing.simulation.machines.node import REQUEST_TIMEOUT_S, Node
+from kvstore.testing.simulation.machines.rpc import OK, Exchange
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_leases import grant, revoke
 

@@ -4,12 +4,12 @@ from functools import partial
 
 import pytest
 
-from jepsen.sim.draws import LARGEST_VALUE, MANY_LEASES
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Outcome, Simulation
+from jepsen.simulator.draws import LARGEST_VALUE, MANY_LEASES
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import Outcome, Simulation
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.server.storage.free_space import MARGIN_BYTES
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from tests.harness.scenario import Scenario
 
 SMALL = Plan(1, members=3, clients=2, transactors=0, watchers=1, chaos_s=15.0, changes=False)

@@ -4,16 +4,16 @@ from collections.abc import Callable
 
 import pytest
 
-from jepsen.sim.fault_free import FaultFreeCheck
-from jepsen.sim.membership import POLL_S
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation
-from kvstore.server.members import changes
-from kvstore.server.members.cluster import MemberInfo
+from jepsen.simulator.fault_free import FaultFreeCheck
+from jepsen.simulator.membership import POLL_S
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import Simulation
+from kvstore.server.membership import changes
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
 from kvstore.server.node.retirement import Retirement
-from kvstore.testing.world.node import Node
+from kvstore.testing.simulation.machines.node import Node
 
 
 class Two(Simulation):

@@ -8,10 +8,10 @@ from collections import Counter
 
 import pytest
 
-from jepsen.sim import cli, ledger
-from jepsen.sim.mistakes.refusals import REFUSALS
-from jepsen.sim.mistakes.run import DRAWN_APART, MISTAKES
-from jepsen.sim.plan import Plan
+from jepsen.simulator import cli, ledger
+from jepsen.simulator.operator_errors.refusals import REFUSALS
+from jepsen.simulator.operator_errors.run import DRAWN_APART, MISTAKES
+from jepsen.simulator.plan import Plan
 
 
 def run(seed: int, only: str = "") -> Counter[str]:
@@ -72,7 +72,7 @@ def test_a_follower_with_an_overwritten_incarnation_accepts_the_original_as_lead
 def test_a_mistake_that_is_drawn_apart_changes_no_run_that_leaves_it_out(monkeypatch) -> None:
     before = run(0, "join")
     monkeypatch.setitem(MISTAKES, "new", MISTAKES["restore"])
-    monkeypatch.setattr("jepsen.sim.mistakes.run.DRAWN_APART", (*DRAWN_APART, "new"))
+    monkeypatch.setattr("jepsen.simulator.operator_errors.run.DRAWN_APART", (*DRAWN_APART, "new"))
     assert run(0, "join") == before
 
 

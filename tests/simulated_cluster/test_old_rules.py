@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from jepsen.sim.calls import unary
+from jepsen.simulator.calls import unary
 from kvstore.api.errors import (
     AUTH_FAILED,
     AUTH_OLD_REVISION,
@@ -21,8 +21,8 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
 from kvstore.server.auth.checks import RULES, Access
 from kvstore.server.auth.jwt_tokens import JwtTokens
-from kvstore.testing.world.node import Node
-from kvstore.testing.world.rpc import OK
+from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.rpc import OK
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_users import KEY, change, log_in
 

@@ -2,14 +2,14 @@
 
 import pytest
 
-from jepsen.sim.calls import unary
+from jepsen.simulator.calls import unary
 from kvstore.api.errors import STOPPED, Code, Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.process import RECONNECT_S
 from kvstore.server.node.proposals import Result
-from kvstore.testing.world.node import ELECTION_S, Node
-from kvstore.testing.world.random_config import RandomConfig
-from kvstore.testing.world.rpc import OK, REFUSED, Exchange
+from kvstore.testing.simulation.machines.node import ELECTION_S, Node
+from kvstore.testing.simulation.machines.random_config import RandomConfig
+from kvstore.testing.simulation.machines.rpc import OK, REFUSED, Exchange
 from tests.harness.sampling import rest_long
 from tests.harness.scenario import Scenario
 

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.node import member
-from kvstore.testing.world.rpc import Exchange
+from kvstore.testing.simulation.machines.rpc import Exchange
 from raft import Raft
 from tests.harness.scenario import Scenario
 

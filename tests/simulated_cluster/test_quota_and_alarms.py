@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import Simulation
 from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.proposals import Result

@@ -11,7 +11,7 @@ import pytest
 
 from jepsen.mutants.registry import Sim, mutants
 from jepsen.mutants.simulation import simulate
-from kvstore.testing.world.loop import Violation
+from kvstore.testing.simulation.machines.loop import Violation
 from tests.harness.recorded_seeds import recorded_seeds
 
 

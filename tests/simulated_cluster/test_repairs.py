@@ -2,14 +2,14 @@
 
 import pytest
 
-from jepsen.sim.outages import KINDS
+from jepsen.simulator.outages import KINDS
 from kvstore.pb import rpc_pb2
 from kvstore.server.identity.admissions import last_logged
-from kvstore.server.members import changes
-from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.rules import HEALTH_INTERVAL_S
+from kvstore.server.membership import changes
+from kvstore.server.membership.cluster import MemberInfo
+from kvstore.server.membership.rules import HEALTH_INTERVAL_S
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_requests import call, put
 

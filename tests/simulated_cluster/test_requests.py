@@ -13,10 +13,10 @@ from kvstore.api.errors import (
 )
 from kvstore.pb.rpc_pb2 import PutRequest
 from kvstore.server.node.member import Limits
-from kvstore.testing.world.node import ELECTION_S, REQUEST_TIMEOUT_S
-from kvstore.testing.world.random_config import TICK_S, RandomConfig
-from kvstore.testing.world.rpc import OK, Exchange
-from kvstore.testing.world.transport import DIAL_S
+from kvstore.testing.simulation.machines.node import ELECTION_S, REQUEST_TIMEOUT_S
+from kvstore.testing.simulation.machines.random_config import TICK_S, RandomConfig
+from kvstore.testing.simulation.machines.rpc import OK, Exchange
+from kvstore.testing.simulation.machines.transport import DIAL_S
 from tests.harness.scenario import Scenario
 
 

@@ -4,14 +4,14 @@ from types import SimpleNamespace
 
 import pytest
 
-from jepsen.sim.calls import call_to
+from jepsen.simulator.calls import call_to
 from kvstore.api.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION_DENIED, EtcdError
 from kvstore.api.rpcs import find_rpc
 from kvstore.server.auth.jwt_tokens import JwtTokens
 from kvstore.server.auth.tokens import Identity
-from kvstore.server.rpc.callers import Callers
-from kvstore.server.rpc.watch import LOGIN_NEEDED
-from kvstore.testing.world.rpc import OK
+from kvstore.server.services.callers import Callers
+from kvstore.server.services.watch import LOGIN_NEEDED
+from kvstore.testing.simulation.machines.rpc import OK
 from tests.harness.scenario_users import KEY, change, log_in
 
 QUEUE = {"key": b"q/", "range_end": b"q0"}

@@ -5,7 +5,7 @@ import pytest
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvstore.server.main.activity import IDLE_S
 from kvstore.server.node import member, proposals, state_machine
-from kvstore.testing.world.rpc import OK
+from kvstore.testing.simulation.machines.rpc import OK
 from raft import Raft
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_requests import Watch, call

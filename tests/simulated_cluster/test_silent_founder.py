@@ -9,11 +9,11 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen.sim import cli
-from jepsen.sim.mistakes import advice, founders, upkeep
-from jepsen.sim.mistakes.run import Mistakes
-from jepsen.sim.mistakes.site import set_flags
-from jepsen.sim.plan import Plan
+from jepsen.simulator import cli
+from jepsen.simulator.operator_errors import advice, founders, upkeep
+from jepsen.simulator.operator_errors.run import Mistakes
+from jepsen.simulator.operator_errors.site import set_flags
+from jepsen.simulator.plan import Plan
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.identity.founding import PLEDGE_S
 from kvstore.server.identity.values import INTRODUCTION_TTL_S

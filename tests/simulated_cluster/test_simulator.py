@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import run
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import run
 from kvstore.server.scheduling.scheduler import Work
 
 ROOT = Path(__file__).parents[2]

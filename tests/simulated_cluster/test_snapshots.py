@@ -8,8 +8,8 @@ from kvstore.server.node.applied import load_applied
 from kvstore.server.storage.backend.contract import META
 from kvstore.server.storage.errors import SnapshotRejected, WrongFormat
 from kvstore.server.storage.snapshot_stream import OutgoingSnapshot
-from kvstore.testing.world import aio
-from kvstore.testing.world.node import COMMIT_INTERVALS_S, Node
+from kvstore.testing.simulation.machines import aio
+from kvstore.testing.simulation.machines.node import COMMIT_INTERVALS_S, Node
 from raft import Message, MessageKind, SnapshotMeta
 from tests.harness.scenario import Scenario
 

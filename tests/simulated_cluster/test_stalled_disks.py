@@ -5,7 +5,7 @@ from itertools import product
 
 import pytest
 
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_leases import renew
 from tests.harness.scenario_requests import grant, put

@@ -4,12 +4,12 @@ from typing import cast
 
 import pytest
 
-from jepsen.sim.calls import unary
+from jepsen.simulator.calls import unary
 from kvstore.api.errors import INVALID_AUTH_TOKEN, EtcdError, Status
 from kvstore.api.rpcs import find_rpc
 from kvstore.pb import rpc_pb2
-from kvstore.server.front.calls import Call, Plan
-from kvstore.testing.world.rpc import OK
+from kvstore.server.client_port.calls import Call, Plan
+from kvstore.testing.simulation.machines.rpc import OK
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_users import change, log_in
 

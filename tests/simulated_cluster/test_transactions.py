@@ -2,8 +2,8 @@
 
 import pytest
 
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import run
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import run
 
 SEEDS = 4
 

@@ -2,7 +2,7 @@
 
 import gc
 
-from jepsen.sim.calls import call_to
+from jepsen.simulator.calls import call_to
 from kvstore.api.errors import TIMEOUT, Code
 from kvstore.api.rpcs import find_rpc
 from tests.harness.scenario_users import log_in

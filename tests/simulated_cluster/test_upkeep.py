@@ -5,15 +5,15 @@ from functools import partial
 
 import pytest
 
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import Simulation
 from kvstore.api.errors import Code
 from kvstore.pb import rpc_pb2
 from kvstore.server.config.config import PERIODIC, AutoCompaction
-from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.joining import Add, Replace, Start, next_step
+from kvstore.server.membership.cluster import MemberInfo
+from kvstore.server.membership.joining import Add, Replace, Start, next_step
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.rpc import Exchange
+from kvstore.testing.simulation.machines.rpc import Exchange
 from tests.harness.scenario import Scenario
 
 QUOTA = 100_000

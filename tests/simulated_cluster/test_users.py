@@ -6,16 +6,16 @@ from typing import Any
 
 import pytest
 
-from jepsen.sim.auth_oracle import needs
-from jepsen.sim.calls import unary
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import Simulation
+from jepsen.simulator.auth_oracle import needs
+from jepsen.simulator.calls import unary
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import Simulation
 from kvstore.api.errors import PERMISSION_DENIED, REQUEST_TOO_MANY_REQUESTS, EtcdError, Status
 from kvstore.pb import rpc_pb2
-from kvstore.server.rpc.auth import THREADS
-from kvstore.testing.world.node import Node
-from kvstore.testing.world.random_config import RandomConfig
-from kvstore.testing.world.rpc import OK
+from kvstore.server.services.auth import THREADS
+from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.random_config import RandomConfig
+from kvstore.testing.simulation.machines.rpc import OK
 from tests.harness.scenario import Scenario
 from tests.harness.scenario_users import KEY, change, log_in
 
@@ -124,7 +124,7 @@ def test_the_judge_knows_what_a_request_needs(
 def test_connections_take_turns_to_hash_passwords(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the connection with too many is refused, and cancelled calls free their places."""
     limit = 20
-    monkeypatch.setattr("kvstore.server.rpc.auth.MAX_WAITING", limit)
+    monkeypatch.setattr("kvstore.server.services.auth.MAX_WAITING", limit)
     scenario = Scenario(1)
     ends: list[str] = []
 

@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.pb import election_pb2, rpc_pb2
 from kvstore.server.node.request import Kind
-from kvstore.testing.world.random_config import RandomConfig
-from kvstore.testing.world.rpc import Exchange
+from kvstore.testing.simulation.machines.random_config import RandomConfig
+from kvstore.testing.simulation.machines.rpc import Exchange
 from tests.harness.scenario import Scenario
 
 PATH = "/etcdserverpb.Watch/Watch"

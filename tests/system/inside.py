@@ -14,11 +14,11 @@ import grpc
 import pytest
 
 from kvstore.client import Rpcs
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.pb import rpc_pb2
 from kvstore.server.storage.ring import open_ring
 from kvstore.system import procfs
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.launch.processes import PROGRAM
 from tests.system.certificates import peer_certificates
 
 PATIENCE_S = 60.0

@@ -13,7 +13,21 @@ from kvstore.client.timeouts import CallTimeout
 from kvstore.system import clock
 
 ROOT = Path(__file__).parents[2]
-IN_OTHER_PROGRAMS = ("client/**/*.py", "system/*.py", "testing/**/*.py", "tls/certificates.py")
+TOOLS = ("cluster", "nemesis", "testing")
+OWN_PROCESS = (
+    "testing/chaos/",
+    "nemesis/faults/",
+    "nemesis/driver",
+    "nemesis/progress",
+    "nemesis/sampling",
+)
+"""Only ``kvstore chaos`` imports these."""
+IN_OTHER_PROGRAMS = (
+    "client/**/*.py",
+    "system/*.py",
+    "tls/certificates.py",
+    *(f"{tool}/**/*.py" for tool in TOOLS),
+)
 EXEMPT = {
     "client/timeouts.py": "it decides when asyncio's timers can be trusted",
     "testing/simulation/sandbox.py": "it replaces the clocks",
@@ -54,7 +68,9 @@ def test_no_code_that_runs_in_other_programs_uses_a_clock_that_they_can_freeze()
     package, found = ROOT / "kvstore", {}
     for path in (path for pattern in IN_OTHER_PROGRAMS for path in package.glob(pattern)):
         name = path.relative_to(package).as_posix()
-        if uses := frozen_uses(path.read_text(), own_loop=name.startswith("testing/")):
+        if name.startswith(OWN_PROCESS):
+            continue
+        if uses := frozen_uses(path.read_text(), own_loop=name.startswith(TOOLS)):
             found[name] = uses
     assert found.keys() == EXEMPT.keys(), {name: found[name] for name in found.keys() - EXEMPT}
 

@@ -5,8 +5,8 @@ import socket
 
 import pytest
 
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.system.ports import require_free
-from kvstore.testing.launch.processes import free_ports
 from tests.harness.linux import only_on_linux
 
 HOST = "127.0.0.1"

@@ -10,11 +10,11 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 LINUX_ONLY = {
-    "jepsen/chaos/faults/shim.py",
-    "jepsen/power/disk.py",
+    "kvstore/nemesis/faults/shim.py",
+    "kvstore/nemesis/faults/power_disk.py",
     "kvstore/server/storage/ring.py",
-    "kvstore/testing/net/namespaces.py",
-    "kvstore/testing/net/unshare.py",
+    "kvstore/cluster/proxies/links/namespaces.py",
+    "kvstore/cluster/proxies/links/unshare.py",
 }
 """Features that other systems lack altogether. Each asks the seam whether it can run."""
 

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from kvstore.testing.launch.processes import run_within
+from kvstore.cluster.processes.launch import run_within
 
 FREEZE = {
     "freezegun": "import freezegun\nfreeze = lambda date: freezegun.freeze_time(date)",
@@ -29,8 +29,8 @@ def frozen():
 
 @pytest.mark.etcd(tls="mutual", users={"app": "pw"}, call_faults=True)
 def test_faults(etcd_cluster, frozen):
-    from kvstore.testing.faults.injection import FaultMissed
-    from kvstore.testing.launch.processes import NotInTime, run_within
+    from kvstore.cluster.faults.injection import FaultMissed
+    from kvstore.cluster.processes.launch import NotInTime, run_within
 
     cluster, now = etcd_cluster, time.time()
     client = cluster.client(user="app", timeout_s=60)

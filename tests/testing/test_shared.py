@@ -12,11 +12,11 @@ import grpc
 import pytest
 
 from kvstore.client import AsyncClient, Client, Closed
+from kvstore.cluster.credentials.security import enable_auth
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User, wait_until
-from kvstore.testing.access.security import enable_auth
 from kvstore.testing.fixtures.lifetimes import IDLE_CLUSTERS, Pool
-from kvstore.testing.launch.processes import free_ports
 
 pytestmark = pytest.mark.medium
 

@@ -14,16 +14,16 @@ from pathlib import Path
 import grpc
 import pytest
 
+from kvstore.cluster.processes.launch import START_S, wait_until
 from kvstore.pb import rpc_pb2
+from kvstore.server.client_port.coalescing import WriteCoalescer
+from kvstore.server.client_port.exchange import Exchange
+from kvstore.server.client_port.listener import Listener
+from kvstore.server.client_port.secure import HANDSHAKE_S, Door
+from kvstore.server.client_port.site import Site
 from kvstore.server.descriptors import raise_limit
-from kvstore.server.front.coalescing import WriteCoalescer
-from kvstore.server.front.exchange import Exchange
-from kvstore.server.front.listener import Listener
-from kvstore.server.front.secure import HANDSHAKE_S, Door
-from kvstore.server.front.site import Site
 from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.sockets import SocketOptions, listen_tcp
-from kvstore.testing.launch.processes import START_S, wait_until
 from kvstore.tls.certificates import SERVER_USAGE
 from kvstore.tls.contexts import ServerTls
 from tests.harness.cluster import Cluster

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvstore.cluster.processes.launch import START_S
 from kvstore.server.bootstrap import join
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.testing.launch.processes import START_S
 from kvstore.tls.certificates import PEER_USAGE, Authority
 from kvstore.tls.contexts import with_own_certificate
 from kvstore.tls.settings import TlsSettings

@@ -14,8 +14,8 @@ import pytest
 
 from kvstore.api import errors
 from kvstore.client import Client, Tls
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import wait_until
 from kvstore.tls.certificates import CLIENT_USAGE, CLOCK_SKEW, PEER_USAGE, SERVER_USAGE
 from tests.harness.cluster import Cluster
 from tests.server.auth.matrix_world import PASSWORD, World, plain

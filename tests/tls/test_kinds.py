@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.testing.launch.processes import START_S, free_ports, wait_until
+from kvstore.cluster.processes.launch import START_S, free_ports, wait_until
 from kvstore.tls import der
 from kvstore.tls.chain import verify_chain
 from kvstore.tls.contexts import ClientTls, ServerTls, TlsError

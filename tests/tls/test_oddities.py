@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.testing.launch.processes import START_S, free_ports, wait_until
+from kvstore.cluster.processes.launch import START_S, free_ports, wait_until
 from kvstore.tls import trust
 from kvstore.tls.contexts import ClientTls, ServerTls, peer_chain
 from kvstore.tls.settings import TlsSettings

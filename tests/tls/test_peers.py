@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.credentials.certs import PEER, Folder, make_certificates
+from kvstore.cluster.processes.launch import START_S, free_ports, wait_until
 from kvstore.server.peer.resolver import Resolver
 from kvstore.server.peer.secure import PeerTls
 from kvstore.server.peer.transport import MAX_BUFFERED_BYTES, PeerTransport
-from kvstore.testing.access.certs import PEER, Folder, make_certificates
-from kvstore.testing.launch.processes import START_S, free_ports, wait_until
 from kvstore.tls.certificates import PEER_USAGE, Authority, Pair
 from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings

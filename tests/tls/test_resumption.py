@@ -12,13 +12,13 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.server.front.coalescing import WriteCoalescer
-from kvstore.server.front.exchange import Exchange
-from kvstore.server.front.listener import Listener
-from kvstore.server.front.site import Site
+from kvstore.cluster.processes.launch import START_S, free_ports, wait_until
+from kvstore.server.client_port.coalescing import WriteCoalescer
+from kvstore.server.client_port.exchange import Exchange
+from kvstore.server.client_port.listener import Listener
+from kvstore.server.client_port.site import Site
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.sockets import SocketOptions, listen_tcp
-from kvstore.testing.launch.processes import START_S, free_ports, wait_until
 from kvstore.tls import trust
 from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings

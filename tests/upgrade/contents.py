@@ -5,9 +5,9 @@ from typing import Any
 
 import grpc
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import wait_until
 from tests.harness.client import Calls, Client, delete_op, put_op
 from tests.upgrade.versions import Version
 

@@ -1,4 +1,4 @@
-"""A rolling upgrade as a fault of `jepsen.chaos`: clients work and are judged meanwhile."""
+"""A rolling upgrade as a fault of `jepsen.rounds`: clients work and are judged meanwhile."""
 
 from collections.abc import Sequence
 from contextlib import ExitStack
@@ -7,15 +7,15 @@ from typing import ClassVar
 
 import pytest
 
-from jepsen.chaos.faults import FAULTS
-from jepsen.chaos.faults.base import Done, Fault
-from jepsen.chaos.faults.processes import GRACEFUL
-from jepsen.chaos.runner import Plan, run
-from jepsen.chaos.server_command import summary
 from jepsen.checkers import explanations
+from jepsen.cli.server_command import summary
+from jepsen.runner import Plan, run
 from jepsen.verdict import Finding
+from kvstore.cluster.recording.records import Validity
+from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.faults.base import Done, Fault
+from kvstore.nemesis.faults.processes import GRACEFUL
 from kvstore.testing import Cluster
-from kvstore.testing.recording.records import Validity
 from tests.upgrade.versions import Version
 
 Steps = Sequence[tuple[int, Version]]
@@ -68,7 +68,7 @@ def roll(
 
     Args:
         pause_s: mean time before, within and after each step.
-        rate: as in `jepsen.chaos.runner.Plan`.
+        rate: as in `jepsen.runner.Plan`.
     """
     rolling = type("Roll", (Roll,), {"first": first, "steps": list(steps)})
     monkeypatch.setitem(FAULTS, Roll.name, rolling)

@@ -16,6 +16,8 @@ import grpc
 import pytest
 
 from kvstore.cli.defrag import defragment
+from kvstore.cluster.members import membership
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
 from kvstore.server.config.config import Config
 from kvstore.server.main.outside import FATAL_EXIT
@@ -28,8 +30,6 @@ from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.errors import StorageError
 from kvstore.server.storage.wal.log import Wal
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import wait_until
-from kvstore.testing.members import membership
 from raft import NORMAL
 from tests.harness.client import Client
 from tests.server.storage.disks import mounted_tmpfs

@@ -13,9 +13,9 @@ import grpc
 import pytest
 
 from kvstore.client import PermissionDenied
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from kvstore.pb.rpc_pb2 import NOSPACE, AlarmRequest
 from kvstore.testing import Cluster, User
-from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.cli import local_process
 from tests.harness.client import Client
 from tests.harness.ports import free_base_port

@@ -9,10 +9,10 @@ import grpc
 import pytest
 
 from jepsen.workloads import WORKLOADS
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from kvstore.server.formats import LEVEL
 from kvstore.server.main.outside import FATAL_EXIT
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import free_ports, wait_until
 from tests.harness.client import Client
 from tests.upgrade.rolling import roll
 from tests.upgrade.versions import LAST_RELEASE, NEXT_VERSION, PRESENT, Version

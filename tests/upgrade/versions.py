@@ -18,7 +18,7 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from kvstore.testing.launch.processes import Member
+from kvstore.cluster.processes.launch import Member
 
 ROOT = Path(__file__).parents[2]
 RELEASES = dict(

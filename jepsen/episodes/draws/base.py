@@ -4,11 +4,11 @@ from collections.abc import Callable, Iterable, Sequence
 from random import Random
 from typing import Any, Final, NamedTuple
 
-from jepsen.episodes.model.state import EVERYTHING
 from jepsen.episodes.session import Session
 from jepsen.episodes.watches import Watches
+from jepsen.model.state import EVERYTHING
 from kvstore.client import prefix_end
-from kvstore.testing.access.security import ROOT
+from kvstore.cluster.credentials.security import ROOT
 
 Fields = dict[str, Any]
 

@@ -5,8 +5,8 @@ from typing import Any, Final
 
 from jepsen.episodes import outcomes
 from jepsen.episodes.draws.base import OTHERS, Draws, Fields, RequestKind
-from jepsen.episodes.model.state import EVERYTHING, NEVER_COMPACTED
 from jepsen.episodes.outcomes import Violation
+from jepsen.model.state import EVERYTHING, NEVER_COMPACTED
 from jepsen.workloads import request_draws
 from kvstore.pb.rpc_pb2 import RangeRequest
 

@@ -4,8 +4,8 @@ import contextlib
 from typing import Final
 
 from jepsen.episodes.draws.base import Draws, RequestKind
-from jepsen.episodes.model.leases import LONG_TTL_S, MAX_TTL_S
 from jepsen.episodes.outcomes import Unanswered, Violation
+from jepsen.model.leases import LONG_TTL_S, MAX_TTL_S
 from kvstore.pb.rpc_pb2 import CORRUPT
 
 _IDS: Final = (1, 2, 255, -1, -2, 2**63 - 1, -(2**63))

@@ -3,8 +3,8 @@
 from typing import Final
 
 from jepsen.episodes.draws.base import Draws, Fields, RequestKind
+from kvstore.cluster.cluster import Cluster
 from kvstore.pb import rpc_pb2
-from kvstore.testing import Cluster
 
 _UNKNOWN_MEMBER: Final = 0xABCDEF
 _SPARE_URLS: Final = 2

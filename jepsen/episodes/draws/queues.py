@@ -4,7 +4,7 @@ from typing import Final
 
 from jepsen.episodes.draws import leases
 from jepsen.episodes.draws.base import Draws, Fields, RequestKind
-from jepsen.episodes.model.queues import ELECTION, LOCK
+from jepsen.model.queues import ELECTION, LOCK
 from kvstore.pb.kv_pb2 import KeyValue
 
 _LOCK_NAME: Final = b"b/lock"

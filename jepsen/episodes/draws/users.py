@@ -4,11 +4,11 @@ from typing import Final
 
 from jepsen.episodes.draws import leases
 from jepsen.episodes.draws.base import Draws, Fields, RequestKind
-from jepsen.episodes.model import RULES, access, queues
-from jepsen.episodes.model.leases import LONG_TTL_S
 from jepsen.episodes.session import UNKNOWN_TOKEN
+from jepsen.model import RULES, access, queues
+from jepsen.model.leases import LONG_TTL_S
 from kvstore.api.rpcs import find_rpc
-from kvstore.testing.access.security import ROOT
+from kvstore.cluster.credentials.security import ROOT
 
 _USERS: Final = ("ann", "bob")
 _ROLES: Final = ("red", "tan")

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from jepsen.chaos.faults.base import runs_kvstore
 from jepsen.episodes.draws.base import Draws, Fields, RequestKind
 from jepsen.episodes.session import UNKNOWN_TOKEN
 from jepsen.episodes.watches import Watches
+from kvstore.nemesis.faults.base import runs_kvstore
 
 
 def _fields(draws: Draws) -> Fields:

@@ -5,8 +5,8 @@ from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
 
-from kvstore.cli.local_cluster.options_file import read_options
-from kvstore.cli.local_cluster.ports import member_name
+from kvstore.cli.local.options_file import read_options
+from kvstore.cli.local.ports import member_name
 from kvstore.cli.raft_log.operations import Detail, describe
 from kvstore.server.migrate import format1
 from kvstore.server.migrate.directory import segment_version

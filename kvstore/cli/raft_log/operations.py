@@ -12,7 +12,7 @@ from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import OPERATIONS
 from kvstore.server.lease.encoding import decode_expiry
-from kvstore.server.members import changes
+from kvstore.server.membership import changes
 from kvstore.server.node.as_user import decode_as
 from kvstore.server.node.request import HEADER_SIZE, Kind
 from kvstore.text.printable import as_text, printable

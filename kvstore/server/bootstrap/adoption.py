@@ -33,8 +33,8 @@ from kvstore.server.bootstrap.force_new_cluster import log_bump
 from kvstore.server.bootstrap.refusals import check_restored_members
 from kvstore.server.bootstrap.state import PLAN
 from kvstore.server.config.config import Config
-from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.ids import compute_cluster_id, fresh_member_id
+from kvstore.server.membership.cluster import Cluster, MemberInfo
+from kvstore.server.membership.ids import compute_cluster_id, fresh_member_id
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import is_etcd_database, open_snapshot

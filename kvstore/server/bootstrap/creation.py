@@ -6,7 +6,7 @@ from typing import Final
 
 from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.state import Header
-from kvstore.server.members.cluster import Cluster
+from kvstore.server.membership.cluster import Cluster
 from kvstore.server.node.applied import store_applied
 from kvstore.server.storage.backend.contract import META, Backend, Readable, store_format
 from kvstore.server.storage.wal.log import SEGMENT_BYTES, Recovered, Wal

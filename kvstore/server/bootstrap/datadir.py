@@ -38,7 +38,7 @@ from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import DATABASE, LEVEL, too_old_for
 from kvstore.server.identity import advice
-from kvstore.server.members.cluster import Cluster, load_level
+from kvstore.server.membership.cluster import Cluster, load_level
 from kvstore.server.node.applied import load_applied
 from kvstore.server.node.bootstrap import FIRST_INDEX, first_position
 from kvstore.server.snapshot.file import is_etcd_database

@@ -32,7 +32,7 @@ from kvstore.server.config.config import (
     DiscoveryFailed,
     parse_initial_cluster,
 )
-from kvstore.server.members.ids import compute_member_id
+from kvstore.server.membership.ids import compute_member_id
 
 log = logging.getLogger("discovery")
 

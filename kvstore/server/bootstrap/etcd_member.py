@@ -23,7 +23,7 @@ from kvstore.server.bbolt.reader import Database
 from kvstore.server.bootstrap.etcd_log import EtcdLog, read_log, read_snapshot, request_of
 from kvstore.server.lease.encoding import encode_id
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.snapshot import schema

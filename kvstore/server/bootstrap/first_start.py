@@ -15,9 +15,9 @@ from kvstore.server.bootstrap.join import Remote, check_new, find_cluster
 from kvstore.server.bootstrap.state import State, closed_on_error, read_header
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_bootstrap
-from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.ids import compute_member_id
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.cluster import Cluster
+from kvstore.server.membership.ids import compute_member_id
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.bootstrap import first_position
 from kvstore.server.storage.backend.contract import (
     Backend,

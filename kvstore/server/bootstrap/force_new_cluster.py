@@ -20,8 +20,8 @@ from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.bootstrap.state import State
 from kvstore.server.identity.values import FORCED, ClusterIncarnation, Identity
-from kvstore.server.members import changes
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership import changes
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.mvcc.bump import encode_bump
 from kvstore.server.node.conf_changes import build
 from kvstore.server.node.incarnation_entries import dir_incarnations_in
@@ -98,7 +98,7 @@ def stand_alone(state: State, wal: Wal, bump: int) -> State:
     bodies += [(Kind.MEMBER_REMOVE, other) for other in sorted(others)]
     if not bodies:
         return state
-    # Reuse the last term: a new term would have to begin with an empty entry (`members.terms`).
+    # Reuse the last term: a new term would have to begin with an empty entry (`membership.terms`).
     term = recovered.entries[-1][0] if recovered.entries else recovered.snapshot.term
     entries: list[Entry] = [
         (term, CONF_CHANGE, encode_conf_change(build(kind, _NO_ID, changes.encode_id(member_id))))

@@ -18,8 +18,8 @@ from kvstore.server.config.config import Config
 from kvstore.server.identity.admissions import next_start
 from kvstore.server.identity.advice import if_lost
 from kvstore.server.identity.values import NO_DATA, Identity, decode_identity, encode
-from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.cluster import Cluster
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.migrate.identities import inherit
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, load_meta
 from kvstore.server.node.incarnation_entries import dir_incarnations_in

@@ -19,8 +19,8 @@ from kvstore.server.config.rules import verify_join
 from kvstore.server.config.urls import same_addresses
 from kvstore.server.formats import LEVEL, OLDEST_LEVEL, UPGRADE_STEP, too_old_for
 from kvstore.server.identity import advice
-from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.cluster import MemberInfo
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.peer.handshake import (
     CLUSTER_INCARNATION_HEADER,
     CLUSTER_LEVEL_HEADER,

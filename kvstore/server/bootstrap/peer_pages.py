@@ -6,7 +6,7 @@ from contextlib import ExitStack
 
 import h11
 
-from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.server.peer.secure import without_idle_auto
 from kvstore.server.sockets import unix_path
 from kvstore.tls.contexts import ClientTls

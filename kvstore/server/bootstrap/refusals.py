@@ -6,7 +6,7 @@ from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.bootstrap.join import BOOTSTRAP_TIMEOUT_S, fetch
 from kvstore.server.config.config import Config
 from kvstore.server.identity.values import Identity
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.membership.cluster import Cluster, MemberInfo
 
 
 def check_flags(config: Config, cluster: Cluster, member_id: int, own: Identity) -> None:

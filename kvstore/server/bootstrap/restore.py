@@ -25,8 +25,8 @@ from kvstore.server.bootstrap.datadir import (
 )
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_bootstrap
-from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.ids import compute_member_id
+from kvstore.server.membership.cluster import Cluster
+from kvstore.server.membership.ids import compute_member_id
 from kvstore.server.mvcc.bump import DEFAULT_BUMP
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import open_snapshot

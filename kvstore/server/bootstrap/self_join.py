@@ -34,10 +34,10 @@ from kvstore.server.config.config import Config
 from kvstore.server.config.urls import same_address
 from kvstore.server.identity import advice
 from kvstore.server.identity.values import Identity
-from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.ids import compute_cluster_id, compute_member_id
-from kvstore.server.members.incarnation import DirectoryIncarnation
-from kvstore.server.members.joining import Add, Refuse, Replace, Start, next_step
+from kvstore.server.membership.cluster import Cluster, MemberInfo
+from kvstore.server.membership.ids import compute_cluster_id, compute_member_id
+from kvstore.server.membership.incarnation import DirectoryIncarnation
+from kvstore.server.membership.joining import Add, Refuse, Replace, Start, next_step
 
 log = logging.getLogger("server")
 

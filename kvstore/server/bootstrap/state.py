@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from kvstore.server.identity.values import Identity
-from kvstore.server.members.cluster import Cluster
+from kvstore.server.membership.cluster import Cluster
 from kvstore.server.migrate.identities import HEADER_DEFAULTS
 from kvstore.server.mvcc.contents import Contents
 from kvstore.server.storage.backend.contract import (

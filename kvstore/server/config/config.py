@@ -19,7 +19,7 @@ from kvstore.server.config.features import (
 )
 from kvstore.server.config.log_rotation import LogRotation
 from kvstore.server.config.urls import normal_url
-from kvstore.server.members.urls import UrlError, sort_urls
+from kvstore.server.membership.urls import UrlError, sort_urls
 from kvstore.server.mvcc.bump import FORCE_BUMP
 from kvstore.server.sockets import SocketOptions, peer_sockets
 from kvstore.text.connection_flags import ConnectionFlags

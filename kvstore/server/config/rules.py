@@ -21,7 +21,7 @@ from kvstore.server.config.config import (
 )
 from kvstore.server.config.features import LEASE_CHECKPOINT, LEASE_CHECKPOINT_PERSIST
 from kvstore.server.config.urls import same_address
-from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.server.node.request import MAX_REQUEST_BYTES
 from kvstore.server.sockets import unix_path
 from kvstore.tls.settings import CIPHERS, TlsSettings

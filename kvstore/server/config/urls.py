@@ -1,9 +1,9 @@
-"""Compare URLs by address; `kvstore.server.members.urls` handles their syntax."""
+"""Compare URLs by address; `kvstore.server.membership.urls` handles their syntax."""
 
 import socket
 from collections.abc import Iterable
 
-from kvstore.server.members.urls import is_unix, split_host_port
+from kvstore.server.membership.urls import is_unix, split_host_port
 
 
 def normal_url(text: str) -> str:

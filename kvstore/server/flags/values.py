@@ -12,7 +12,7 @@ from kvstore.server.config.config import DEFAULT_NAME
 from kvstore.server.config.urls import normal_url
 from kvstore.server.flags.feature_gates import normal_form, parse_gates
 from kvstore.server.flags.table import Flag, Kind
-from kvstore.server.members.urls import sort_urls
+from kvstore.server.membership.urls import sort_urls
 from kvstore.text.go_syntax import (
     MAX_UINT32,
     ValueSyntaxError,

@@ -16,9 +16,9 @@ from kvstore.api.errors import GATEWAY_COMMON_NAME, Code, EtcdError, Status
 from kvstore.api.rpcs import Rpc
 from kvstore.server.apply.checks import MAX_NESTED_OPS, max_operations
 from kvstore.server.auth.checks import RULES, Access
-from kvstore.server.front.calls import Plan
-from kvstore.server.front.exchange import Exchange, ShortExchange, error, respond
-from kvstore.server.front.router import GrpcRouter
+from kvstore.server.client_port.calls import Plan
+from kvstore.server.client_port.exchange import Exchange, ShortExchange, error, respond
+from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.gateway.convert import Converter, count_values
 from kvstore.server.gateway.metadata import call_metadata
 from kvstore.server.gateway.renewals import start_renewal
@@ -32,7 +32,7 @@ from kvstore.server.http2.sending import NARROW_WINDOW
 from kvstore.server.http2.upload_memory import BACKLOG_BYTES, POLL_S
 
 if TYPE_CHECKING:
-    from kvstore.server.front.websocket import Websocket
+    from kvstore.server.client_port.websocket import Websocket
 
 JSON_PER_BYTE: Final = 2
 """Bytes of JSON allowed for each byte of the longest gRPC message; base64 takes 4/3."""

@@ -7,10 +7,10 @@ call.
 from collections.abc import Callable
 
 from kvstore.api.errors import Code, Status
-from kvstore.server.front.calls import Call, Plan
-from kvstore.server.front.exchange import Exchange, ShortExchange
-from kvstore.server.front.messages import unframed
-from kvstore.server.front.pipelined import Pipeline
+from kvstore.server.client_port.calls import Call, Plan
+from kvstore.server.client_port.exchange import Exchange, ShortExchange
+from kvstore.server.client_port.messages import unframed
+from kvstore.server.client_port.pipelined import Pipeline
 from kvstore.server.gateway.status import OK_HEADERS
 from kvstore.server.gateway.streams import JsonStream, SingleRequest, short_line
 from kvstore.server.gateway.unary import Target

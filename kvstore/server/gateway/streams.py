@@ -20,9 +20,9 @@ from google.protobuf.message import Message
 
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.api.rpcs import Rpc
-from kvstore.server.front.exchange import Exchange
-from kvstore.server.front.messages import unframed
-from kvstore.server.front.unread import UnreadResponses
+from kvstore.server.client_port.exchange import Exchange
+from kvstore.server.client_port.messages import unframed
+from kvstore.server.client_port.unread import UnreadResponses
 from kvstore.server.gateway import convert
 from kvstore.server.gateway.json_in import BadJson
 from kvstore.server.gateway.json_stream import Splitter, TooLong

@@ -12,9 +12,9 @@ from google.protobuf.message import DecodeError
 from kvstore.api.errors import EtcdError, Status
 from kvstore.api.rpcs import Rpc
 from kvstore.pb.rpc_pb2 import RangeRequest
-from kvstore.server.front.calls import Plan
-from kvstore.server.front.exchange import Exchange, ShortExchange
-from kvstore.server.front.router import GrpcRouter
+from kvstore.server.client_port.calls import Plan
+from kvstore.server.client_port.exchange import Exchange, ShortExchange
+from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.gateway.convert import (
     INLINE_RESPONSE_BYTES,
     STEP_BYTES,

@@ -10,8 +10,8 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, Code, EtcdError, Status
-from kvstore.server.front.connection import UPLOAD_IDLE_S
-from kvstore.server.front.exchange import Exchange
+from kvstore.server.client_port.connection import UPLOAD_IDLE_S
+from kvstore.server.client_port.exchange import Exchange
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
 from kvstore.server.http2.upload_memory import UploadMemory
 from kvstore.server.http2.uploads import Upload

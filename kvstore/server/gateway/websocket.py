@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from kvstore.server.front.exchange import Field
+from kvstore.server.client_port.exchange import Field
 
 if TYPE_CHECKING:
-    from kvstore.server.front.websocket import Websocket
+    from kvstore.server.client_port.websocket import Websocket
 
 _BEARER: Final = "Bearer"
 _COOKIE: Final = "token"

@@ -2,5 +2,5 @@
 
 Read `frames` first, then `connection`, which parses the input, and `sending`, which does flow
 control. `hpack` and `head` read header sections; `rate_limit` stops floods of control frames. The
-caller provides sockets and time (`kvstore.server.front.protocols`).
+caller provides sockets and time (`kvstore.server.client_port.protocols`).
 """

@@ -16,8 +16,8 @@ from dataclasses import replace
 
 from kvstore.server.identity.values import INTRODUCTION_TTL_S, MAX_EARLIER_NONCES, Identity
 from kvstore.server.identity.view import View
-from kvstore.server.members.changes import encode_dir_incarnation
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.changes import encode_dir_incarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.incarnation_entries import dir_incarnations_in
 from raft import CONF_CHANGE, Role
 

@@ -2,7 +2,7 @@
 
 A remedy must work in the state that prints it, and destroy nothing. So it moves a directory aside
 instead of deleting it, and names a step that needs a quorum only where a quorum is known to exist,
-or says "if the cluster serves". `jepsen.sim.mistakes.advice` follows these texts.
+or says "if the cluster serves". `jepsen.simulator.operator_errors.advice` follows these texts.
 """
 
 from collections.abc import Collection, Iterable, Sequence
@@ -13,7 +13,7 @@ from kvstore.server.identity.decisions import Decision
 from kvstore.server.identity.founding import are_rival_foundings
 from kvstore.server.identity.values import Identity, Introduction
 from kvstore.server.identity.view import View
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.node.bootstrap import FIRST_INDEX
 
 _REPLACE_PEER: Final = (

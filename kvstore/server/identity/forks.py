@@ -10,7 +10,7 @@ from typing import Final
 
 from kvstore.server.identity.values import Introduction, Relation
 from kvstore.server.identity.view import View
-from kvstore.server.members.terms import Position, differ
+from kvstore.server.membership.terms import Position, differ
 
 MAX_REMEMBERED: Final = 64
 """Maximum number of peers to remember, because any caller can make up member ids."""

@@ -50,7 +50,7 @@ from kvstore.server.identity.values import (
     Identity,
     Introduction,
 )
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.bootstrap import FIRST_INDEX
 
 PLEDGE_S: Final = 10.0

@@ -13,7 +13,7 @@ from kvstore.server.identity.provisional import Provisional, offer
 from kvstore.server.identity.values import Identity, Introduction
 from kvstore.server.identity.view import View
 from kvstore.server.identity.waiting import Reason, Waiting
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 
 
 @dataclass(slots=True)

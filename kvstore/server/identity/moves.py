@@ -14,7 +14,7 @@ from kvstore.server.identity.admissions import Admissions
 from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.values import INTRODUCTION_TTL_S, Identity, Introduction
 from kvstore.server.identity.view import View
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 
 MAX_RELAYED_URLS: Final = 16
 MAX_URL_BYTES: Final = 300

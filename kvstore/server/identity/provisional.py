@@ -49,7 +49,7 @@ A forced cluster has a new cluster incarnation, so there A is refused and keeps 
 from kvstore.server.identity.admissions import last_logged
 from kvstore.server.identity.values import Identity
 from kvstore.server.identity.view import View
-from kvstore.server.members.changes import encode_dir_incarnation
+from kvstore.server.membership.changes import encode_dir_incarnation
 from raft import Role
 
 

@@ -9,13 +9,13 @@ from dataclasses import dataclass, fields
 from enum import Enum, auto
 from typing import Any, Final
 
-from kvstore.server.members.incarnation import (
+from kvstore.server.membership.incarnation import (
     DirectoryIncarnation,
     parse_dir_incarnation,
     parse_pair,
     parse_uint64,
 )
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.terms import Position
 from raft import EntryTerm
 
 NO_DATA: Final = ""

@@ -5,8 +5,8 @@ from typing import NamedTuple
 
 from kvstore.server.identity.decisions import Facts
 from kvstore.server.identity.values import Identity, Introduction, Relation
-from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.cluster import Cluster
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from raft import Entry, Raft, Role
 
 

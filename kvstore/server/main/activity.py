@@ -6,7 +6,7 @@ Open connections prove nothing, because health checks and idle clients keep thei
 import math
 from typing import Final
 
-from kvstore.server.front.router import GrpcRouter
+from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.node.member import Member
 from kvstore.server.watch.hub import WatchHub
 

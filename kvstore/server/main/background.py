@@ -6,12 +6,12 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.config.config import Config
-from kvstore.server.front.router import GrpcRouter
 from kvstore.server.main.membership import Membership
 from kvstore.server.observability.measurements import Measurements
 from kvstore.server.observability.quota_warning import QuotaWarning
-from kvstore.server.rpc.core import Core
+from kvstore.server.services.core import Core
 from kvstore.system.libc import trim_heap
 
 TRIM_S: Final = 0.5

@@ -16,24 +16,24 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from kvstore.api.version import versions
+from kvstore.server.client_port.access import AccessControl
+from kvstore.server.client_port.coalescing import WriteCoalescer
+from kvstore.server.client_port.exchange import Exchange, error, respond
+from kvstore.server.client_port.http import HttpRouter, health_routes, metrics_routes, status_routes
+from kvstore.server.client_port.listener import Listener
+from kvstore.server.client_port.protocols import BUFFER_BYTES
+from kvstore.server.client_port.router import GrpcRouter
+from kvstore.server.client_port.site import Limits, Site
 from kvstore.server.config.config import Config
 from kvstore.server.descriptors import client_connections, reserved_connections
-from kvstore.server.front.access import AccessControl
-from kvstore.server.front.coalescing import WriteCoalescer
-from kvstore.server.front.exchange import Exchange, error, respond
-from kvstore.server.front.http import HttpRouter, health_routes, metrics_routes, status_routes
-from kvstore.server.front.listener import Listener
-from kvstore.server.front.protocols import BUFFER_BYTES
-from kvstore.server.front.router import GrpcRouter
-from kvstore.server.front.site import Limits, Site
 from kvstore.server.gateway.app import Gateway, max_body_bytes
 from kvstore.server.gateway.routes import ALIAS, PREFIX
-from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.server.observability.debug_vars import debug_vars
 from kvstore.server.observability.health import HealthChecks
 from kvstore.server.observability.metrics import ServerMetrics
 from kvstore.server.observability.welcome import DASHBOARD_VARIABLE, welcome_page, welcome_routes
-from kvstore.server.rpc.core import Core
+from kvstore.server.services.core import Core
 from kvstore.server.sockets import close_unix, listen_tcp, listen_unix, unix_path
 from kvstore.system.tcp import limit_unsent
 from kvstore.tls.contexts import ServerTls, with_own_certificate

@@ -12,13 +12,13 @@ from collections.abc import Callable
 
 from kvstore.api.errors import EtcdError
 from kvstore.api.version import VERSION, versions
+from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.config.config import Config
 from kvstore.server.formats import LEVEL
-from kvstore.server.front.router import GrpcRouter
 from kvstore.server.identity.advice import removed
 from kvstore.server.main.identities import Identities
-from kvstore.server.members.changes import encode_level
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership.changes import encode_level
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.node.request import Kind
 from kvstore.server.node.retirement import Retirement
 from kvstore.server.peer.handshake import (
@@ -32,7 +32,7 @@ from kvstore.server.peer.handshake import (
 )
 from kvstore.server.peer.http import Page, Pages
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.server.rpc.core import Core
+from kvstore.server.services.core import Core
 
 log = logging.getLogger("server")
 

@@ -20,7 +20,7 @@ from kvstore.server.config.config import Config
 from kvstore.server.identity.values import Identity
 from kvstore.server.main import reports
 from kvstore.server.main.reports import Status
-from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.server.node.ports import LogWriter
 from kvstore.server.observability.log import end_logging
 from kvstore.server.peer.secure import without_idle_auto

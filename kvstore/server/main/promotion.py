@@ -8,10 +8,10 @@ import logging
 from collections.abc import Callable
 
 from kvstore.api.errors import LEARNER_NOT_READY, EtcdError
-from kvstore.server.members.changes import encode_update
+from kvstore.server.membership.changes import encode_update
 from kvstore.server.node.request import Kind
-from kvstore.server.rpc.cluster import ClusterService
-from kvstore.server.rpc.core import Core
+from kvstore.server.services.cluster import ClusterService
+from kvstore.server.services.core import Core
 
 log = logging.getLogger("server")
 

@@ -29,7 +29,7 @@ from kvstore.server.node.driver import Driver
 from kvstore.server.observability.measurements import Measurements
 from kvstore.server.peer.snapshots import Chunks
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.server.rpc.core import Core
+from kvstore.server.services.core import Core
 from kvstore.server.storage.backend.contract import REVISIONS, TABLES, Commit, NewFile
 from kvstore.server.storage.errors import CopyFailed, SnapshotRejected, StorageError
 from kvstore.server.storage.snapshot_stream import CHUNK_BYTES, IncomingSnapshot, OutgoingSnapshot

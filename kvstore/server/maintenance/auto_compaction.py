@@ -8,7 +8,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.config.config import PERIODIC, AutoCompaction
 from kvstore.server.node.auto_compaction import PeriodicSchedule, RevisionSchedule, Schedule
 from kvstore.server.node.request import Kind
-from kvstore.server.rpc.core import Core
+from kvstore.server.services.core import Core
 
 log = logging.getLogger("compactor")
 

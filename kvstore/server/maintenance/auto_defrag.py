@@ -21,8 +21,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply import freed_space
 from kvstore.server.maintenance.defrag import Defragmenter
 from kvstore.server.node.request import Kind
-from kvstore.server.rpc.core import Core
-from kvstore.server.rpc.peer_calls import Handler, PeerCalls, PeerMethod
+from kvstore.server.services.core import Core
+from kvstore.server.services.peer_calls import Handler, PeerCalls, PeerMethod
 
 log = logging.getLogger("server")
 

@@ -24,7 +24,7 @@ from typing import BinaryIO
 from kvstore.server.maintenance import freeing
 from kvstore.server.maintenance.conversion import Conversion, failed
 from kvstore.server.maintenance.reclaimable_space import Failure
-from kvstore.server.rpc.snapshot import PIECE_BYTES, Backup
+from kvstore.server.services.snapshot import PIECE_BYTES, Backup
 from kvstore.server.storage.backend.contract import Backend
 from kvstore.server.storage.free_space import SPARE_BYTES
 from kvstore.system.files import reopenable
@@ -34,7 +34,7 @@ log = logging.getLogger("snapshot")
 
 @dataclass(slots=True)
 class FileBackup:
-    """A complete backup. See `rpc.snapshot.Backup`."""
+    """A complete backup. See `services.snapshot.Backup`."""
 
     file: BinaryIO
     size: int
@@ -54,7 +54,7 @@ class FileBackup:
 
 @dataclass(slots=True)
 class PipedBackup:
-    """A backup that is still being made. See `rpc.snapshot.Backup`."""
+    """A backup that is still being made. See `services.snapshot.Backup`."""
 
     conversion: Conversion
     pipe: asyncio.StreamReader

@@ -8,8 +8,8 @@ from collections.abc import Callable
 from kvstore.server.config.config import DEFAULT_COMPACTION_SLEEP_S, Config
 from kvstore.server.mvcc.steps import SLICE_KEYS
 from kvstore.server.mvcc.store import Store
-from kvstore.server.rpc.core import Core
 from kvstore.server.scheduling.scheduler import Work
+from kvstore.server.services.core import Core
 from kvstore.server.storage.backend.contract import Backend
 
 log = logging.getLogger("server")

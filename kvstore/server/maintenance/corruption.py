@@ -20,8 +20,8 @@ from kvstore.server.node.corruption import (
     suspects_of_periodic_check,
 )
 from kvstore.server.node.request import Kind
-from kvstore.server.rpc.core import Core
-from kvstore.server.rpc.peer_calls import PeerCalls, PeerMethod
+from kvstore.server.services.core import Core
+from kvstore.server.services.peer_calls import PeerCalls, PeerMethod
 from kvstore.server.storage.errors import CorruptBackend
 
 log = logging.getLogger("corruption")

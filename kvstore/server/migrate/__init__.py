@@ -5,6 +5,6 @@ Members stop at different log positions, and must still reach equal state, so th
 code that applies entries:
 
 - `Kind.MIGRATED_LEASE_GRANT`, and the lease rows that lack the index of their grant;
-- terms without a tag (`members.terms`), and cluster levels below `OLDEST_LEVEL`;
+- terms without a tag (`membership.terms`), and cluster levels below `OLDEST_LEVEL`;
 - the `UNNAMED` cluster incarnation, whose id the members take from the log.
 """

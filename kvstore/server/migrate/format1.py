@@ -18,8 +18,8 @@ from google.protobuf.message import DecodeError
 
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest
 from kvstore.server.lease import encoding
-from kvstore.server.members.changes import encode_level
-from kvstore.server.members.cluster import Cluster
+from kvstore.server.membership.changes import encode_level
+from kvstore.server.membership.cluster import Cluster
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.contract import LEASES, META, Backend, store_format
 from raft import CONF_CHANGE, ConfChange, Entry, decode_conf_change, encode_conf_change

@@ -5,7 +5,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvstore.server.identity.values import UNNAMED, Identity
-from kvstore.server.members.cluster import Cluster
+from kvstore.server.membership.cluster import Cluster
 from raft import Entry
 
 HEADER_DEFAULTS: Final[dict[str, object]] = {"directory": 0, "seed": None}

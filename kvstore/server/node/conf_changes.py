@@ -18,7 +18,7 @@ from kvstore.api.errors import (
     EtcdError,
     Status,
 )
-from kvstore.server.members import changes
+from kvstore.server.membership import changes
 from kvstore.server.node.request import HEADER, HEADER_SIZE, Kind, encode
 from raft import (
     ConfChange,

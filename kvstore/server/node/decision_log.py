@@ -3,7 +3,7 @@
 import logging
 from collections.abc import Mapping
 
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership.cluster import MemberInfo
 from raft import Decision, Discarded, Position, Vote
 
 log = logging.getLogger("raft")

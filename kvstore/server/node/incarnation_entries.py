@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
-from kvstore.server.members.changes import decode_dir_incarnation
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.changes import decode_dir_incarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.request import HEADER_SIZE, Kind
 from raft import CONF_CHANGE, Entry
 

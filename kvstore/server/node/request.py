@@ -6,7 +6,7 @@ Byte layout of an entry's data::
 
 For Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke the body is the client's protobuf
 message, once it has been checked. Membership changes are JSON objects
-(`members.changes`). Those that change the voters travel as the context of a conf change, in the
+(`membership.changes`). Those that change the voters travel as the context of a conf change, in the
 same layout.
 
 `level` is the lowest cluster level at which all members can apply the entry. `session` and `number`

@@ -10,10 +10,10 @@ from kvstore.api.errors import EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.alarms import Alarms
 from kvstore.server.apply.operations import range_body_steps
-from kvstore.server.front.http import Handler
-from kvstore.server.rpc.core import Core
-from kvstore.server.rpc.exposition import Value
-from kvstore.server.rpc.probes import Check, ProbeCounts, probe_routes
+from kvstore.server.client_port.http import Handler
+from kvstore.server.services.core import Core
+from kvstore.server.services.exposition import Value
+from kvstore.server.services.probes import Check, ProbeCounts, probe_routes
 from kvstore.server.storage.errors import StorageError
 
 _ONE_KEY = rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", limit=1, keys_only=True)

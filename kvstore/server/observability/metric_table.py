@@ -8,15 +8,15 @@ end in ``_total``, counters that do not), because dashboards and recording rules
 from collections.abc import Mapping
 from typing import Final
 
-from kvstore.server.front.calls import REQUEST_BUCKETS_S
+from kvstore.server.client_port.calls import REQUEST_BUCKETS_S
 from kvstore.server.histogram import DISK_S, FAST_S, exponential
 from kvstore.server.lease.lessor import TTL_BUCKETS_S
 from kvstore.server.maintenance.defrag import DURATION_BUCKETS
 from kvstore.server.peer.stats import ROUND_TRIP_S, SNAPSHOT_S
-from kvstore.server.rpc.exposition import Spec
-from kvstore.server.rpc.maintenance import HASH_BUCKETS_S
-from kvstore.server.rpc.metrics import GRPC_SPECS
 from kvstore.server.scheduling.scheduler import ITERATION_BUCKETS_S
+from kvstore.server.services.exposition import Spec
+from kvstore.server.services.maintenance import HASH_BUCKETS_S
+from kvstore.server.services.metrics import GRPC_SPECS
 
 BACKEND_SNAPSHOT_S: Final = exponential(0.01, 2, 17)
 PAUSE_MS: Final = exponential(1, 2, 13)

@@ -8,10 +8,10 @@ from collections.abc import Callable, Mapping
 
 from kvstore.api.version import VERSION
 from kvstore.pb import rpc_pb2
+from kvstore.server.client_port.calls import Timing
+from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.config.config import Config
 from kvstore.server.config.features import GATES
-from kvstore.server.front.calls import Timing
-from kvstore.server.front.router import GrpcRouter
 from kvstore.server.histogram import Histogram
 from kvstore.server.identity.waiting import Waiting
 from kvstore.server.maintenance.defrag import Defragmenter
@@ -23,11 +23,11 @@ from kvstore.server.observability.metric_table import SPECS
 from kvstore.server.observability.process_stats import process_metrics
 from kvstore.server.observability.queued_writer import QueuedWriter
 from kvstore.server.peer.stats import Stats
-from kvstore.server.rpc.core import Core
-from kvstore.server.rpc.exposition import Value, exposition
-from kvstore.server.rpc.maintenance import UNLIMITED_QUOTA
-from kvstore.server.rpc.metrics import grpc_metrics, request_durations
-from kvstore.server.rpc.services import RANGE_PATH, Services
+from kvstore.server.services.core import Core
+from kvstore.server.services.exposition import Value, exposition
+from kvstore.server.services.maintenance import UNLIMITED_QUOTA
+from kvstore.server.services.metrics import grpc_metrics, request_durations
+from kvstore.server.services.services import RANGE_PATH, Services
 from raft import untagged
 
 

@@ -7,7 +7,7 @@ import resource
 import time
 from typing import Final
 
-from kvstore.server.rpc.exposition import Value
+from kvstore.server.services.exposition import Value
 from kvstore.system import procfs
 
 _UNLIMITED: Final = float(2**64 - 1)

@@ -13,8 +13,8 @@ from google.protobuf.message import Message
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.describe import describe
 from kvstore.server.apply.txn import is_read_only_txn
+from kvstore.server.client_port.calls import Call
 from kvstore.server.config.config import Config
-from kvstore.server.front.calls import Call
 from kvstore.server.node.apply_times import ApplyTimes
 
 log = logging.getLogger("rpc")

@@ -11,9 +11,9 @@ from typing import Final
 from kvstore.api.version import VERSION, own_version
 from kvstore.pb.rpc_pb2 import AlarmType
 from kvstore.server.apply.alarms import ADVICE
-from kvstore.server.front.exchange import Response, error
-from kvstore.server.front.http import Handler, Request
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.client_port.exchange import Response, error
+from kvstore.server.client_port.http import Handler, Request
+from kvstore.server.membership.cluster import MemberInfo
 
 HTML: Final = "text/html; charset=utf-8"
 DASHBOARD_VARIABLE: Final = "KVSTORE_DASHBOARD_URL"

@@ -6,7 +6,7 @@ from ipaddress import ip_address
 from ssl import SSLContext
 
 from kvstore.server.cycles import drop_traceback
-from kvstore.server.members.urls import is_tls, is_unix, split_host_port
+from kvstore.server.membership.urls import is_tls, is_unix, split_host_port
 from kvstore.server.peer.resolver import Resolver
 from kvstore.server.sockets import unix_path
 from kvstore.tls.contexts import ClientTls

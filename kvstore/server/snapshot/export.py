@@ -12,7 +12,7 @@ from kvstore.api.version import STORAGE_VERSION
 from kvstore.pb.lease_pb2 import Lease
 from kvstore.server.bbolt.writer import BoltWriter, Output
 from kvstore.server.lease.encoding import decode_lease
-from kvstore.server.members.cluster import load_members
+from kvstore.server.membership.cluster import load_members
 from kvstore.server.mvcc.compaction import META_FINISHED, META_SCHEDULED, NEVER, load_meta
 from kvstore.server.mvcc.keyvalue import (
     TOMBSTONE_KEY_SIZE,

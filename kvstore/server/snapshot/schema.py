@@ -21,7 +21,7 @@ import re
 from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
-    from kvstore.server.members.cluster import MemberInfo
+    from kvstore.server.membership.cluster import MemberInfo
     from raft import ConfState
 
 KEY: Final = b"key"

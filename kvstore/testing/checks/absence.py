@@ -25,12 +25,12 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from kvstore.cluster.recording.calls import STREAMS, Action, Call
+from kvstore.cluster.recording.records import NS_PER_S, Fault
+from kvstore.cluster.recording.run import Role
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER, Times
-from kvstore.testing.recording.calls import STREAMS, Action, Call
-from kvstore.testing.recording.records import NS_PER_S, Fault
-from kvstore.testing.recording.run import Role
 
 PROBES: Final = ("Check", "Status", "MemberList")
 """Methods that client libraries call automatically, even after the program has stopped working."""

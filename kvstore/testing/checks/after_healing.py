@@ -3,8 +3,8 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks.verdict import FAULT_FREE_S, Verdict
-from kvstore.testing.recording.records import NS_PER_S
 
 _SETTLE_S: Final = 0.1
 """Time for the effects of the last fault to show."""

@@ -12,13 +12,13 @@ from collections.abc import Iterator
 from functools import cache
 from typing import NamedTuple
 
+from kvstore.cluster.recording.calls import Span
 from kvstore.testing.checks import siblings
 from kvstore.testing.checks.control import distinct
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import WATCHES, Holding, RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER, Times
-from kvstore.testing.recording.calls import Span
 from kvstore.text.words import duration
 
 

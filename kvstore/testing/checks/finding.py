@@ -5,9 +5,9 @@ from dataclasses import dataclass
 from enum import StrEnum, auto
 from typing import NamedTuple
 
+from kvstore.cluster.recording.calls import Call
+from kvstore.cluster.recording.records import Fault
 from kvstore.testing.checks.run import Holding
-from kvstore.testing.recording.calls import Call
-from kvstore.testing.recording.records import Fault
 from kvstore.text.words import count
 
 

@@ -8,10 +8,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from typing import Final
 
+from kvstore.cluster.recording.calls import OPEN, VERBS, WRITE_VERBS, Call
+from kvstore.cluster.recording.causes import Causes
+from kvstore.cluster.recording.run import Recording, Role
 from kvstore.testing.checks import terms, writes
-from kvstore.testing.recording.calls import OPEN, VERBS, WRITE_VERBS, Call
-from kvstore.testing.recording.causes import Causes
-from kvstore.testing.recording.run import Recording, Role
 from kvstore.text.words import count, printable
 
 _INVALID: Final = "compare the object with its definition and the admission policies in --apply"

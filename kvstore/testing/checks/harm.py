@@ -8,11 +8,11 @@ evidence, only the user knows whether the loss is a bug, and says so by denying 
 import re
 from typing import Final
 
+from kvstore.cluster.recording.calls import READS, Action, Operation, Span, Watch
 from kvstore.testing.checks import siblings
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import WATCHES, Holding, Run
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import READS, Action, Operation, Span, Watch
 
 _WORD: Final = re.compile(rb"[0-9A-Za-z\x80-\xff]+")
 _LAG_NS: Final = REACTION_NS

@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from itertools import pairwise
 
+from kvstore.cluster.recording.calls import Call
+from kvstore.cluster.recording.key_history import KeyHistory, LeaseBinding, Version, key_shape
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import Call
-from kvstore.testing.recording.key_history import KeyHistory, LeaseBinding, Version, key_shape
 
 
 @dataclass(eq=False, slots=True)

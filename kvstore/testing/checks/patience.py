@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from kvstore.testing.recording.calls import STREAMS, WAITING, Call
-from kvstore.testing.recording.records import NS_PER_S
-from kvstore.testing.recording.run import Reach, Recording
+from kvstore.cluster.recording.calls import STREAMS, WAITING, Call
+from kvstore.cluster.recording.records import NS_PER_S
+from kvstore.cluster.recording.run import Reach, Recording
 
 PATIENCE_S: Final = 10.0
 KUBERNETES_PATIENCE_S: Final = 65.0

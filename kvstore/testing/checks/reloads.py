@@ -11,11 +11,11 @@ from enum import Enum, auto
 from itertools import pairwise
 from typing import Final
 
+from kvstore.cluster.recording.calls import STREAMS, Action, Span, Watch
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import Read, RecordedCopy, Run
 from kvstore.testing.checks.spans import Use, Uses
-from kvstore.testing.recording.calls import STREAMS, Action, Span, Watch
-from kvstore.testing.recording.records import NS_PER_S
 
 _TOLERANCE_NS: Final = NS_PER_S // 10
 """The tolerance within which two times count as equal."""

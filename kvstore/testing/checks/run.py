@@ -8,14 +8,14 @@ from functools import cached_property
 from itertools import chain, pairwise
 from typing import Final, NamedTuple
 
+from kvstore.cluster.recording import causes
+from kvstore.cluster.recording.calls import READS, Action, Call, Renewal, Span, Watch
+from kvstore.cluster.recording.key_history import KeyHistory
+from kvstore.cluster.recording.records import NS_PER_S, Fault
+from kvstore.cluster.recording.run import Change, Process, Reach, Recording, Role
 from kvstore.testing.checks import leased_keys, patience, selectors, siblings
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.spans import NEVER, Use
-from kvstore.testing.recording import causes
-from kvstore.testing.recording.calls import READS, Action, Call, Renewal, Span, Watch
-from kvstore.testing.recording.key_history import KeyHistory
-from kvstore.testing.recording.records import NS_PER_S, Fault
-from kvstore.testing.recording.run import Change, Process, Reach, Recording, Role
 from kvstore.text.words import keys_words
 
 WATCHES: Final = "watches"

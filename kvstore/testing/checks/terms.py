@@ -4,10 +4,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 
+from kvstore.cluster.recording.calls import WRITE_VERBS, Call
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks import writes
 from kvstore.testing.checks.run import RecordedCopy
-from kvstore.testing.recording.calls import WRITE_VERBS, Call
-from kvstore.testing.recording.records import NS_PER_S
 
 
 @dataclass(eq=False, slots=True)

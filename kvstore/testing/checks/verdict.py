@@ -29,16 +29,16 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
+from kvstore.cluster.recording import causes
+from kvstore.cluster.recording.key_history import KeyHistory
+from kvstore.cluster.recording.records import NS_PER_S, Fault, Validity
+from kvstore.cluster.recording.run import Exit, Process, Recording, Role
 from kvstore.testing.checks.control import confirm, permanent_ns, soften
 from kvstore.testing.checks.finding import Doubt, Finding, Found, Level
 from kvstore.testing.checks.futile import never_wrote
 from kvstore.testing.checks.rules import CHECKS, Check
 from kvstore.testing.checks.run import Holding, RecordedCopy, Run
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording import causes
-from kvstore.testing.recording.key_history import KeyHistory
-from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
-from kvstore.testing.recording.run import Exit, Process, Recording, Role
 from kvstore.text.words import count
 
 FAULT_FREE_S: Final = 10.0

@@ -4,8 +4,8 @@ from collections.abc import Collection
 from functools import lru_cache
 from typing import Final
 
-from kvstore.testing.recording import requests
-from kvstore.testing.recording.calls import OK, WRITE_VERBS, Call
+from kvstore.cluster.recording import requests
+from kvstore.cluster.recording.calls import OK, WRITE_VERBS, Call
 
 _ELECTIONS: Final = ("leases", "leasecandidates")
 

@@ -5,13 +5,13 @@ from collections.abc import Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
+from kvstore.cluster.recording.records import NS_PER_S
+from kvstore.cluster.recording.sentences import describe, late
+from kvstore.cluster.recording.unanswered import UnansweredWrite
 from kvstore.testing.checks.finding import Found, Level
-from kvstore.testing.recording.records import NS_PER_S
-from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.testing.report import svg
 from kvstore.testing.report.page import text
 from kvstore.testing.report.program_run import by_anchor
-from kvstore.testing.report.sentences import describe, late
 from kvstore.testing.report.tenures import Tenure
 from kvstore.testing.report.timeline import Timeline, caption, lane
 from kvstore.text.words import count, quoted

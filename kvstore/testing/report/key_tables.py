@@ -3,9 +3,9 @@
 from collections.abc import Sequence
 from typing import Final
 
+from kvstore.cluster.recording.key_history import KeyHistory, Version
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks.finding import Finding
-from kvstore.testing.recording.key_history import KeyHistory, Version
-from kvstore.testing.recording.records import NS_PER_S
 from kvstore.testing.report import page
 from kvstore.testing.report.page import text
 from kvstore.text.kube.changes import compare

@@ -9,7 +9,7 @@ from html import escape
 from importlib.resources import files
 from typing import Final
 
-from kvstore.testing.recording.records import Explain, Fault, Validity, aim
+from kvstore.cluster.recording.records import Explain, Fault, Validity, aim
 from kvstore.text.words import duration, printable
 
 MAX_TEXT: Final = 2000

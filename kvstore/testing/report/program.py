@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, cycle
 from typing import Final
 
+from kvstore.cluster.recording.key_history import KeyHistory
+from kvstore.cluster.recording.records import NS_PER_S, Validity
+from kvstore.cluster.recording.run import Process, Recording
+from kvstore.cluster.recording.unanswered import UnansweredWrite
 from kvstore.testing.checks.finding import Found, Level
-from kvstore.testing.recording.key_history import KeyHistory
-from kvstore.testing.recording.records import NS_PER_S, Validity
-from kvstore.testing.recording.run import Process, Recording
-from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.testing.report import (
     cause_lanes,
     coverage,

@@ -11,14 +11,14 @@ from enum import Enum
 from itertools import groupby
 from typing import Final
 
+from kvstore.cluster.recording.calls import OPEN, STREAMS, Call
+from kvstore.cluster.recording.key_history import KeyHistory
+from kvstore.cluster.recording.records import NS_PER_S, aim, reigns
+from kvstore.cluster.recording.run import Line, Process, Recording
+from kvstore.cluster.recording.sentences import MAX_KEY, MAX_LINE, describe, late
+from kvstore.cluster.recording.unanswered import UnansweredWrite
 from kvstore.testing.checks.finding import Found
-from kvstore.testing.recording.calls import OPEN, STREAMS, Call
-from kvstore.testing.recording.key_history import KeyHistory
-from kvstore.testing.recording.records import NS_PER_S, aim, reigns
-from kvstore.testing.recording.run import Line, Process, Recording
-from kvstore.testing.recording.unanswered import UnansweredWrite
 from kvstore.testing.report.page import text
-from kvstore.testing.report.sentences import MAX_KEY, MAX_LINE, describe, late
 from kvstore.text.words import count, without_ansi
 
 MAX_ROWS: Final = 300

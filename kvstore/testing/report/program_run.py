@@ -4,9 +4,9 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
+from kvstore.cluster.recording.records import Explain, Validity
+from kvstore.cluster.recording.run import Recording
 from kvstore.testing.checks.finding import Found
-from kvstore.testing.recording.records import Explain, Validity
-from kvstore.testing.recording.run import Recording
 from kvstore.testing.report.coverage import Coverage
 
 

@@ -5,10 +5,10 @@ from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import NamedTuple
 
-from kvstore.testing.recording.calls import WRITE_VERBS, Call
-from kvstore.testing.recording.key_history import UNKNOWN, KeyHistory
-from kvstore.testing.recording.records import NS_PER_S
-from kvstore.testing.recording.run import Recording, Role
+from kvstore.cluster.recording.calls import WRITE_VERBS, Call
+from kvstore.cluster.recording.key_history import UNKNOWN, KeyHistory
+from kvstore.cluster.recording.records import NS_PER_S
+from kvstore.cluster.recording.run import Recording, Role
 
 
 class Tenure(NamedTuple):

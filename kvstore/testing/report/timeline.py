@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.testing.recording.records import NS_PER_S, Explain, Fault, Sample, aim, reigns
+from kvstore.cluster.recording.records import NS_PER_S, Explain, Fault, Sample, aim, reigns
 from kvstore.testing.report.page import text
 
 MAX_MARKS: Final = 10

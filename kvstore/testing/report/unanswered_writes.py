@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 
-from kvstore.testing.recording.unanswered import UnansweredWrite
+from kvstore.cluster.recording.unanswered import UnansweredWrite
 from kvstore.text.words import count
 
 

@@ -12,8 +12,8 @@ invariants   `always` and `sometimes`; `returns` tells a computed None from no r
 freezes      pauses a process in the middle of its code
 process      a user's function, which can be paused, killed and cut off
 channel      replaces grpc.aio for that function
-relay        carries a call through the proxy of `kvstore.testing.calls` to a member
-members      three members of `kvstore.testing.world`, and the links between them
+relay        carries a call through the proxy of `kvstore.cluster.proxies.rpcs` to a member
+members      three members of `kvstore.testing.simulation.machines`, and the links between them
 sandbox      virtual clocks, seeded randomness, and errors for real sockets and processes
 incarnation  the state that the threads and event loops of a process share
 fibers       simulated threads, with `executors`, `locks`, `threads` and `stalls`

@@ -8,18 +8,18 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, cast
 
 from kvstore.client import AsyncClient
-from kvstore.testing.access.security import ROOT, User
-from kvstore.testing.faults import calls, links, store
-from kvstore.testing.faults.backend import Backend
-from kvstore.testing.faults.injection import Injection, Target
+from kvstore.cluster.credentials.security import ROOT, User
+from kvstore.cluster.faults import calls, links, store
+from kvstore.cluster.faults.backend import Backend
+from kvstore.cluster.faults.injection import Injection, Target
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.chaos import Chaos
 from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.invariants import View
+from kvstore.testing.simulation.machines.aio import do_nothing
 from kvstore.testing.simulation.members import ENDPOINTS
 from kvstore.testing.simulation.process import Process, is_async
 from kvstore.testing.simulation.world import World
-from kvstore.testing.world.aio import do_nothing
 
 
 def _asks_for_faults[F: Callable[..., Any]](method: F) -> F:

@@ -17,8 +17,8 @@ from kvstore.api.errors import Code, Status
 from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import running
+from kvstore.testing.simulation.machines.aio import succeed
 from kvstore.testing.simulation.relay import Link
-from kvstore.testing.world.aio import succeed
 
 MAX_RECEIVE_BYTES: Final = 4 * 1024 * 1024
 RECONNECT_S: Final = 0.1

@@ -14,18 +14,18 @@ from typing import Final, NamedTuple
 
 import grpc
 
+from kvstore.cluster.faults.injection import FaultMissed, Injection
+from kvstore.cluster.processes.launch import NotInTime, never
+from kvstore.nemesis.catalogue import KINDS, defaults, known
+from kvstore.nemesis.kind import Exact, Kind, Mix, Scene, Wait
+from kvstore.nemesis.steps import Step
 from kvstore.system.clock import monotonic
-from kvstore.testing.faults.injection import FaultMissed, Injection
-from kvstore.testing.kinds.catalogue import KINDS, defaults, known
-from kvstore.testing.kinds.kind import Exact, Kind, Mix, Scene, Wait
-from kvstore.testing.kinds.steps import Step
-from kvstore.testing.launch.processes import NotInTime, never
 from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.faults import SimulatedCluster
+from kvstore.testing.simulation.machines.aio import succeed
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.world import World
-from kvstore.testing.world.aio import succeed
 
 GAP_S: Final = 2.0
 """Mean time between the beginnings of two faults."""

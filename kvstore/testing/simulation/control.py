@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from kvstore.testing.faults.injection import Injection, Injections
+from kvstore.cluster.faults.injection import Injection, Injections
 from kvstore.testing.simulation.api import Simulation
 
 

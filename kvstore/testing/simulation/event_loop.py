@@ -16,9 +16,15 @@ from typing import Any, Final
 
 from kvstore.testing.simulation import remains
 from kvstore.testing.simulation.incarnation import Incarnation
+from kvstore.testing.simulation.machines.aio import (
+    SimEventLoop,
+    SimFuture,
+    SimHandle,
+    SimTask,
+    do_nothing,
+)
+from kvstore.testing.simulation.machines.loop import Loop
 from kvstore.testing.simulation.unretrieved import was_raised
-from kvstore.testing.world.aio import SimEventLoop, SimFuture, SimHandle, SimTask, do_nothing
-from kvstore.testing.world.loop import Loop
 
 FREE_ITERATIONS: Final = 100
 SPIN_S: Final = 0.001

@@ -12,10 +12,10 @@ from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from itertools import count, islice
 from typing import Final
 
-from kvstore.testing.recording.calls import WAITING, Action, Call, Span
-from kvstore.testing.recording.causes import SLOW_NS, Periods
-from kvstore.testing.recording.key_history import KeyHistory, key_shape
-from kvstore.testing.recording.records import Fault
+from kvstore.cluster.recording.calls import WAITING, Action, Call, Span
+from kvstore.cluster.recording.causes import SLOW_NS, Periods
+from kvstore.cluster.recording.key_history import KeyHistory, key_shape
+from kvstore.cluster.recording.records import Fault
 from kvstore.testing.report.program_log import Kind
 from kvstore.testing.simulation.nearness import MAX_DISTANCE, RARE, STEP, Links, Start, words_in
 from kvstore.testing.simulation.rows import Row

@@ -9,12 +9,12 @@ from itertools import zip_longest
 from typing import Final
 
 from kvstore.api.version import own_version
+from kvstore.cluster.recording import causes, file
+from kvstore.cluster.recording.records import NS_PER_S, Validity
+from kvstore.cluster.recording.run import Line
+from kvstore.nemesis.catalogue import KINDS
 from kvstore.testing.checks.control import DOUBT
 from kvstore.testing.checks.finding import Found
-from kvstore.testing.kinds.catalogue import KINDS
-from kvstore.testing.recording import causes, file
-from kvstore.testing.recording.records import NS_PER_S, Validity
-from kvstore.testing.recording.run import Line
 from kvstore.testing.report import program
 from kvstore.testing.report.program_log import Log
 from kvstore.testing.report.program_run import ProgramRun

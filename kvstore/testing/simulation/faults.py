@@ -15,23 +15,23 @@ import grpc
 
 from kvstore.api.errors import Code, Status
 from kvstore.api.rpcs import find_rpc
+from kvstore.cluster.credentials.admin import Admin, Metadata
+from kvstore.cluster.credentials.security import ROOT, User
+from kvstore.cluster.faults.injection import FaultMissed, Injection, Injections, Target
+from kvstore.cluster.faults.links import LinkFaults
+from kvstore.cluster.faults.targets import resolve
+from kvstore.cluster.processes.launch import START_S, NotInTime, never
+from kvstore.cluster.recording.records import Fault
 from kvstore.pb import rpc_pb2
 from kvstore.server.node.applied import load_applied
 from kvstore.server.snapshot.export import export
-from kvstore.testing.access.admin import Admin, Metadata
-from kvstore.testing.access.security import ROOT, User
-from kvstore.testing.faults.injection import FaultMissed, Injection, Injections, Target
-from kvstore.testing.faults.links import LinkFaults
-from kvstore.testing.faults.targets import resolve
-from kvstore.testing.launch.processes import START_S, NotInTime, never
-from kvstore.testing.recording.records import Fault
 from kvstore.testing.simulation.channel import rpc_error
 from kvstore.testing.simulation.event_loop import SimulationError, running
+from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.rpc import Exchange
 from kvstore.testing.simulation.members import Member
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.world import World
-from kvstore.testing.world.node import Node
-from kvstore.testing.world.rpc import Exchange
 
 
 def _block(seconds: float, done: Callable[[], bool]) -> bool:

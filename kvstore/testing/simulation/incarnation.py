@@ -11,9 +11,9 @@ from collections.abc import Callable
 from random import Random
 from typing import TYPE_CHECKING, Any, Final
 
+from kvstore.testing.simulation.machines.loop import Loop
+from kvstore.testing.simulation.machines.loop import Process as SchedulingState
 from kvstore.testing.simulation.unretrieved import Failures
-from kvstore.testing.world.loop import Loop
-from kvstore.testing.world.loop import Process as SchedulingState
 
 if TYPE_CHECKING:
     from kvstore.testing.simulation.event_loop import ProgramLoop

@@ -20,8 +20,8 @@ from kvstore.testing.simulation import fibers, stalls
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
 from kvstore.testing.simulation.incarnation import Incarnation, Thread
+from kvstore.testing.simulation.machines.aio import succeed
 from kvstore.testing.simulation.patching import Patches, inside
-from kvstore.testing.world.aio import succeed
 
 __tracebackhide__ = True
 

@@ -6,6 +6,9 @@ from functools import partial
 from itertools import permutations
 from typing import Final
 
+from kvstore.cluster.proxies.links.proxy import Link
+from kvstore.cluster.recording.records import Sample
+from kvstore.cluster.recording.run import Change
 from kvstore.pb.kv_pb2 import Event as EventMessage
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.server.auth.passwords import MIN_COST
@@ -13,23 +16,25 @@ from kvstore.server.bbolt.errors import BoltDamaged
 from kvstore.server.bbolt.reader import Database
 from kvstore.server.config.config import Config
 from kvstore.server.main.assembly import limits_of
-from kvstore.server.members.ids import compute_member_id
+from kvstore.server.membership.ids import compute_member_id
 from kvstore.server.mvcc.keyvalue import TOMBSTONE_KEY_SIZE
 from kvstore.server.mvcc.store import Event
 from kvstore.server.snapshot import schema
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.load import load
 from kvstore.server.storage.backend.memory import MemoryBackend
-from kvstore.testing.net.links import Link
-from kvstore.testing.recording.records import Sample
-from kvstore.testing.recording.run import Change
 from kvstore.testing.simulation.invariants import Contents
-from kvstore.testing.world.disk import Disk
-from kvstore.testing.world.identity import found
-from kvstore.testing.world.loop import Loop
-from kvstore.testing.world.network import Network
-from kvstore.testing.world.node import REAL_COMMIT_INTERVAL_S, Node, Observer, bootstrapped
-from kvstore.testing.world.random_config import RandomConfig
+from kvstore.testing.simulation.machines.disk import Disk
+from kvstore.testing.simulation.machines.identity import found
+from kvstore.testing.simulation.machines.loop import Loop
+from kvstore.testing.simulation.machines.network import Network
+from kvstore.testing.simulation.machines.node import (
+    REAL_COMMIT_INTERVAL_S,
+    Node,
+    Observer,
+    bootstrapped,
+)
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 from raft import Message
 
 ENDPOINTS: Final = ("127.0.0.1:2379", "127.0.0.1:22379", "127.0.0.1:32379")

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterable, Iterator, Sequence
 from typing import Final
 
-from kvstore.testing.recording.run import Line
+from kvstore.cluster.recording.run import Line
 from kvstore.testing.report.program_log import Kind
 from kvstore.testing.simulation.rows import Row
 

@@ -11,11 +11,11 @@ from collections.abc import Callable, Generator
 from contextvars import Context, copy_context
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.testing.recording.run import Exit, Line
+from kvstore.cluster.recording.run import Exit, Line
 from kvstore.testing.simulation import executors, fibers
 from kvstore.testing.simulation.event_loop import ProgramLoop, running
+from kvstore.testing.simulation.machines.aio import succeed
 from kvstore.testing.simulation.relay import Link, Sender
-from kvstore.testing.world.aio import succeed
 
 if TYPE_CHECKING:
     from kvstore.testing.simulation.world import World

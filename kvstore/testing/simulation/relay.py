@@ -12,13 +12,13 @@ from typing import Final, Protocol
 from urllib.parse import quote, unquote
 
 from kvstore.api.errors import Code, Status
-from kvstore.testing.calls.call import Call, Connection
-from kvstore.testing.calls.control import Control
-from kvstore.testing.calls.record import Record
-from kvstore.testing.calls.streams import End, Head, Part, Reset, Stream
+from kvstore.cluster.proxies.rpcs.call import Call, Connection
+from kvstore.cluster.proxies.rpcs.control import Control
+from kvstore.cluster.proxies.rpcs.record import Record
+from kvstore.cluster.proxies.rpcs.streams import End, Head, Part, Reset, Stream
 from kvstore.testing.simulation.event_loop import ProgramLoop
-from kvstore.testing.world.node import Node
-from kvstore.testing.world.rpc import DELAY_S, LOST, OK, REFUSED, Exchange
+from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.rpc import DELAY_S, LOST, OK, REFUSED, Exchange
 
 RETRY_S: Final = 0.1
 """Interval between connection attempts of a call with ``wait_for_ready``."""

@@ -5,10 +5,10 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Final
 
-from kvstore.testing.recording.calls import Call, Txn
-from kvstore.testing.recording.key_history import KeyHistory, Version, lock_of
+from kvstore.cluster.recording.calls import Call, Txn
+from kvstore.cluster.recording.key_history import KeyHistory, Version, lock_of
+from kvstore.cluster.recording.sentences import MAX_ITEMS, changed, request_text
 from kvstore.testing.report.program_log import Entry, Kind
-from kvstore.testing.report.sentences import MAX_ITEMS, changed, request_text
 
 MAX_CONDITION: Final = 80
 """The most characters of a Txn's compares that the row of its write quotes."""

@@ -9,8 +9,8 @@ from typing import Any
 from kvstore.system.cpython import Function
 from kvstore.testing.simulation import executors, fibers, patching
 from kvstore.testing.simulation.event_loop import ProgramLoop, running
+from kvstore.testing.simulation.machines.aio import succeed
 from kvstore.testing.simulation.patching import Patches, inside
-from kvstore.testing.world.aio import succeed
 
 
 class ThreadLoop(ProgramLoop):

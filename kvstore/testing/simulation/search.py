@@ -11,11 +11,11 @@ from annotationlib import Format
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn
 
+from kvstore.cluster.credentials.security import User, parse_users
+from kvstore.nemesis.catalogue import KINDS
 from kvstore.system.clock import monotonic
-from kvstore.testing.access.security import User, parse_users
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import PATIENCE_S
-from kvstore.testing.kinds.catalogue import KINDS
 from kvstore.testing.simulation import explain, failure, settings, workers
 from kvstore.testing.simulation.escapes import refuse_real_times
 from kvstore.testing.simulation.event_loop import SimulationError, current

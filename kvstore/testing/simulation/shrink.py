@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator, Sequence
 from itertools import combinations, islice
 from typing import Final
 
-from kvstore.testing.kinds import steps
-from kvstore.testing.kinds.steps import Step
+from kvstore.nemesis import steps
+from kvstore.nemesis.steps import Step
 from kvstore.testing.simulation.trial import Outcome, Plan
 
 MAX_RUNS: Final = 60

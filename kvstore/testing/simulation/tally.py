@@ -6,11 +6,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
+from kvstore.cluster.recording.calls import OK, OPEN, Action, Call
+from kvstore.cluster.recording.key_history import KeyHistory, lock_of
+from kvstore.cluster.recording.records import Validity
+from kvstore.cluster.recording.run import Change, Recording
 from kvstore.testing.checks.finding import Doubt, Level
-from kvstore.testing.recording.calls import OK, OPEN, Action, Call
-from kvstore.testing.recording.key_history import KeyHistory, lock_of
-from kvstore.testing.recording.records import Validity
-from kvstore.testing.recording.run import Change, Recording
 from kvstore.testing.simulation.trial import Outcome
 from kvstore.text.words import count, printable, quoted
 

@@ -5,7 +5,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
-from kvstore.testing.recording.records import NS_PER_S
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.report import unanswered_writes
 from kvstore.testing.report.program_log import Entry, Kind, Log
 from kvstore.testing.simulation import evidence

@@ -14,18 +14,18 @@ from functools import partial
 from typing import Any, Final
 from unittest import mock
 
-from kvstore.testing.access.security import ROOT, User
+from kvstore.cluster.credentials.security import ROOT, User
+from kvstore.cluster.processes.environment import child_environment
+from kvstore.cluster.processes.launch import START_S
+from kvstore.cluster.recording.calls import Span
+from kvstore.cluster.recording.records import NS_PER_S, Validity
+from kvstore.cluster.recording.run import Exit, Recording
+from kvstore.cluster.recording.run import Process as RecordedProcess
+from kvstore.nemesis import steps
+from kvstore.nemesis.catalogue import KINDS, known
+from kvstore.nemesis.steps import Step
 from kvstore.testing.checks import after_healing
 from kvstore.testing.checks.verdict import FAULT_FREE_S, Verdict, judge
-from kvstore.testing.kinds import steps
-from kvstore.testing.kinds.catalogue import KINDS, known
-from kvstore.testing.kinds.steps import Step
-from kvstore.testing.launch.environment import child_environment
-from kvstore.testing.launch.processes import START_S
-from kvstore.testing.recording.calls import Span
-from kvstore.testing.recording.records import NS_PER_S, Validity
-from kvstore.testing.recording.run import Exit, Recording
-from kvstore.testing.recording.run import Process as RecordedProcess
 from kvstore.testing.simulation import output
 from kvstore.testing.simulation.api import Simulation
 from kvstore.testing.simulation.chaos import Chaos

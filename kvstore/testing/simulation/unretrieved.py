@@ -10,7 +10,7 @@ import weakref
 from typing import Any, Final, NamedTuple
 
 from kvstore.client import errors
-from kvstore.testing.world.loop import Loop
+from kvstore.testing.simulation.machines.loop import Loop
 
 GRACE_S: Final = 1.0
 """How long a process has to await a failed task. If it is killed sooner, the error is ignored."""

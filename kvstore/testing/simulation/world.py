@@ -3,14 +3,14 @@
 import itertools
 from typing import Final
 
-from kvstore.testing.calls.activity import Activity
-from kvstore.testing.recording.recorder import Recorder
+from kvstore.cluster.proxies.rpcs.activity import Activity
+from kvstore.cluster.recording.recorder import Recorder
 from kvstore.testing.simulation.event_loop import ProgramLoop
 from kvstore.testing.simulation.invariants import Invariants
+from kvstore.testing.simulation.machines.loop import Loop
 from kvstore.testing.simulation.members import Members
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.relay import Proxy
-from kvstore.testing.world.loop import Loop
 
 FIRST_PID: Final = 5_000_000
 """The first simulated pid. It exceeds real pids, so a client made at import time sees a fork."""

@@ -24,9 +24,9 @@ from pathlib import Path
 from random import Random
 
 from jepsen import document
-from jepsen.chaos.invocation import ask
 from jepsen.commands import end
 from jepsen.mutants.registry import mutants
+from kvstore.cli.chaos.invocation import ask
 from tests.bench.chaos import ledger
 from tests.bench.chaos.bugs import attribute, revealable_mutants
 

@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 import grpc
 
-from kvstore.testing.members import probes
+from kvstore.cluster.members import probes
 from tests.bench.repairs.outcome import MemberList
 from tests.harness.cluster import Cluster
 

@@ -9,9 +9,9 @@ from functools import partial
 
 import grpc
 
+from kvstore.cluster.faults.member_faults import kill_together
+from kvstore.cluster.processes.launch import START_S, NotInTime, wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.clusters.member_faults import kill_together
-from kvstore.testing.launch.processes import START_S, NotInTime, wait_until
 from tests.bench.repairs.fleet import ASK_S, Fleet
 from tests.bench.repairs.outcome import names
 from tests.bench.repairs.procedure import CHANGES, Action, Role, Step

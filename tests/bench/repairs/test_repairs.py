@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM, MemberEnded
+from kvstore.cluster.processes.launch import PROGRAM, MemberEnded
 from tests.bench.repairs.fleet import Fleet
 from tests.bench.repairs.outcome import MemberList, Outcome, Quorum, find_quorum
 from tests.bench.repairs.procedure import Action, Role, draw

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.bench.repairs.fleet import Fleet
 from tests.bench.repairs.outcome import Outcome
 from tests.bench.repairs.procedure import SETTLE_S, Procedure

@@ -13,7 +13,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from kvstore.testing.launch.processes import free_ports
+from kvstore.cluster.processes.launch import free_ports
 
 STOP_S = 3
 """Time for a clean stop. It leaves time to remove the data before chaos sends SIGKILL."""

@@ -13,14 +13,14 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster.directory import advice_for
-from kvstore.cli.local_cluster.hints import repair_command
-from kvstore.cli.local_cluster.member_data import DATABASE, read_directory
-from kvstore.cli.local_cluster.member_reports import ReportPipe
+from kvstore.cli.local.directory import advice_for
+from kvstore.cli.local.hints import repair_command
+from kvstore.cli.local.member_data import DATABASE, read_directory
+from kvstore.cli.local.member_reports import ReportPipe
 from kvstore.client import Client, ClientError
+from kvstore.cluster.processes.launch import Member, Place
 from kvstore.server.main.reports import Status
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.launch.processes import Member, Place
 from tests.cli.local.project import SMALL, WAIT_S, client_of
 from tests.cli.local_process import ROOT, local
 from tests.server.storage.disks import leave_free, mounted_tmpfs
@@ -199,7 +199,7 @@ def test_a_new_cluster_on_a_port_that_another_one_dials_is_not_called_damaged(pr
 
 BREAKS_ONCE_MARKED = """
 import os, sys
-from kvstore.cli.local_cluster.cluster import LocalCluster
+from kvstore.cli.local.cluster import LocalCluster
 from kvstore.cli.main import main
 watch = LocalCluster.watch_directories
 LocalCluster.watch_directories = lambda self: 1 / 0 if os.path.exists("marked") else watch(self)

@@ -10,7 +10,7 @@ import sys
 
 import pytest
 
-from kvstore.cli.local import main
+from kvstore.cli.local_command import main
 from kvstore.system import process_table, procfs
 from kvstore.testing import wait_until
 from tests.cli.local.project import SMALL, WAIT_S, runs

@@ -10,13 +10,14 @@ import socket
 
 import pytest
 
-from kvstore.cli.local import main
-from kvstore.cli.local_cluster import fault_socket, lookup
-from kvstore.cli.local_cluster.description import Description, Phase
-from kvstore.cli.local_cluster.directory import require_only_ephemeral_data
-from kvstore.cli.local_cluster.errors import LocalError
-from kvstore.cli.local_cluster.options_file import write_options
-from kvstore.cli.local_cluster.ports import HOST, base_port_of, client_ports, reserve_free_ports
+from kvstore.cli.local import fault_socket, lookup
+from kvstore.cli.local.description import Description, Phase
+from kvstore.cli.local.directory import require_only_ephemeral_data
+from kvstore.cli.local.errors import LocalError
+from kvstore.cli.local.options_file import write_options
+from kvstore.cli.local.ports import HOST, base_port_of, reserve_free_ports
+from kvstore.cli.local_command import main
+from kvstore.cluster.base_port import client_ports
 from kvstore.system.ports import has_listener
 from kvstore.testing import wait_until
 from tests.cli.local.project import SMALL, WAIT_S, client_of, runs

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local import main
-from kvstore.cli.local_cluster.git import exposure_warning, ignore_directory
+from kvstore.cli.local.git import exposure_warning, ignore_directory
+from kvstore.cli.local_command import main
 from tests.cli.local.project import SMALL
 from tests.harness.ports import free_base_port
 

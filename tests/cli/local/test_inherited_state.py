@@ -62,7 +62,7 @@ def test_a_fixture_knows_how_a_member_ended_in_any_inherited_state(project):
 @pytest.mark.medium
 def test_a_tool_of_the_fixtures_fails_although_the_caller_ignores_sigchld(project):
     script = """
-from kvstore.testing.launch.processes import run_within
+from kvstore.cluster.processes.launch import run_within
 print(run_within(["/bin/sh", "-c", "exit 7"], 300, {}).returncode)"""
     done = project.run("-c", script, program=after(IGNORES_SIGCHLD, program=[sys.executable]))
     assert done.stdout == "7\n"

@@ -6,8 +6,8 @@ import re
 
 import pytest
 
+from kvstore.cluster.credentials.security import User, enable_auth
 from kvstore.pb import rpc_pb2
-from kvstore.testing.access.security import User, enable_auth
 from tests.cli.local.project import SMALL, Project, client_of
 from tests.dashboard.web.dashboards import started
 

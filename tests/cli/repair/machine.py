@@ -10,11 +10,11 @@ import subprocess
 from pathlib import Path
 
 from kvstore.client import Client, ClientError
+from kvstore.cluster.credentials.certs import Folder
+from kvstore.cluster.credentials.rpc_errors import retry
+from kvstore.cluster.processes.launch import MemberEnded, free_ports
 from kvstore.system.ports import has_listener
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.access.certs import Folder
-from kvstore.testing.access.rpc_errors import retry
-from kvstore.testing.launch.processes import MemberEnded, free_ports
 from tests.cli.local_process import ROOT
 from tests.cli.terminal import KVSTORE, clean_environment
 from tests.harness.ports import free_base_port

@@ -16,7 +16,7 @@ import time
 import pytest
 
 from kvstore.api.errors import MEMBER_NOT_FOUND
-from kvstore.testing.access.rpc_errors import ignoring, retry
+from kvstore.cluster.credentials.rpc_errors import ignoring, retry
 from tests.cli.repair.machine import PASSWORD, WAIT_S, Machine
 
 pytestmark = pytest.mark.long

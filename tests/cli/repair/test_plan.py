@@ -6,7 +6,7 @@ from dataclasses import dataclass, replace
 
 import pytest
 
-from kvstore.cli.local_cluster.planning.facts import (
+from kvstore.cli.local.planning.facts import (
     Answer,
     Directory,
     Facts,
@@ -15,9 +15,9 @@ from kvstore.cli.local_cluster.planning.facts import (
     Log,
     State,
 )
-from kvstore.cli.local_cluster.planning.plan import plan_repair, plan_start
-from kvstore.cli.local_cluster.planning.steps import Done, Rebuild, Refuse, Replace, Start
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.cli.local.planning.plan import plan_repair, plan_start
+from kvstore.cli.local.planning.steps import Done, Rebuild, Refuse, Replace, Start
+from kvstore.server.membership.cluster import MemberInfo
 
 OURS, FOREIGN = 7, 8
 RARE = (4183, 7811, 19164, 61006)

@@ -15,10 +15,10 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.local_cluster.member_data import OVERWRITTEN
+from kvstore.cli.local.member_data import OVERWRITTEN
 from kvstore.client import Client, ClientError
+from kvstore.cluster.credentials.certs import Folder
 from kvstore.testing import wait_until
-from kvstore.testing.access.certs import Folder
 from tests.cli.here import run_here
 from tests.cli.local_process import COMMAND, ROOT
 from tests.harness.ports import free_base_port

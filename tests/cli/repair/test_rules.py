@@ -12,7 +12,7 @@ import subprocess
 
 import pytest
 
-from kvstore.cli.local_cluster.record import Record
+from kvstore.cli.local.record import Record
 from kvstore.pb import rpc_pb2
 from kvstore.server.mvcc.bump import DEFAULT_BUMP
 from kvstore.testing import wait_until

@@ -6,10 +6,10 @@ from contextlib import suppress
 
 import pytest
 
-from kvstore.cli.local_cluster import swap
-from kvstore.cli.local_cluster.planning.facts import LastSeen
-from kvstore.cli.local_cluster.record import Record
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.cli.local import swap
+from kvstore.cli.local.planning.facts import LastSeen
+from kvstore.cli.local.record import Record
+from kvstore.server.membership.cluster import MemberInfo
 
 
 class Killed(BaseException):

@@ -4,8 +4,8 @@ import contextlib
 import tempfile
 from pathlib import Path
 
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.testing import Cluster, User
-from kvstore.testing.launch.processes import free_ports
 from tests.client.drawn import files
 from tests.client.drawn.choices import CHOICES, USUAL
 

@@ -19,7 +19,7 @@ from kvstore.testing import simulate
 from kvstore.testing.simulation import failure
 from tests.client.peers import etcd_binary
 from tests.client.recipes import programs
-from tests.jepsen.commands import chaos_here
+from tests.harness.chaos import chaos_here
 
 pytestmark = pytest.mark.long
 SEEDS = int(os.environ.get("RECIPE_SEEDS", "4"))

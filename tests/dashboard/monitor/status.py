@@ -9,7 +9,7 @@ import sys
 from unittest import mock
 
 from kvstore.cli.main import main
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.dashboard.monitor.shell import WAIT_S, environment, paste
 
 

@@ -8,8 +8,8 @@ import pytest
 
 from kvstore.client.settings import Settings
 from kvstore.client.values import decode
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.dashboard.monitor import commands
-from kvstore.testing.launch.processes import wait_until
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, environment, paste
 
 pytestmark = [pytest.mark.long, pytest.mark.etcd(links=False)]

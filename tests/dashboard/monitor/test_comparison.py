@@ -7,11 +7,11 @@ import threading
 import pytest
 
 from kvstore.client.settings import Settings
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.dashboard.monitor import comparison
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.monitor.member import MemberMonitor
 from kvstore.testing import Cluster, User
-from kvstore.testing.launch.processes import PROGRAM
 from tests.client.peers import etcd_binary, eventually
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.monitor.status import follow, settled, status_here

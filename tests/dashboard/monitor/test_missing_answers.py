@@ -4,10 +4,10 @@ import json
 
 import pytest
 
+from kvstore.cluster.credentials.security import Certificates
+from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User
-from kvstore.testing.access.security import Certificates
-from kvstore.testing.launch.processes import PROGRAM, wait_until
 from tests.client.peers import etcd_binary
 from tests.dashboard.monitor.shell import WAIT_S, paste
 from tests.dashboard.monitor.status import settled, status_here

@@ -7,9 +7,9 @@ import sys
 import pytest
 
 from kvstore.client import NoSpace
+from kvstore.cluster.processes.launch import PROGRAM, free_ports
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User
-from kvstore.testing.launch.processes import PROGRAM, free_ports
 from tests.client.peers import etcd_binary
 from tests.dashboard.monitor.shell import WAIT_S, environment
 from tests.dashboard.monitor.status import follow, settled, status

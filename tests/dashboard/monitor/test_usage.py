@@ -5,10 +5,10 @@ import json
 import pytest
 
 from kvstore.client import Put
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.dashboard.monitor import usage
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User, wait_until
-from kvstore.testing.launch.processes import PROGRAM
 from tests.cli.here import kvstore, output
 from tests.client.peers import etcd_binary
 

@@ -5,8 +5,8 @@ import contextlib
 import pytest
 from playwright.sync_api import expect
 
+from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import PROGRAM
 from tests.client.peers import etcd_binary
 from tests.clients.browser import CHROMIUM
 from tests.dashboard.monitor.shell import WAIT_S

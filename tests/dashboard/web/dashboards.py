@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.clients.browser import CHROMIUM
 from tests.dashboard.monitor.shell import WAIT_S, environment
 

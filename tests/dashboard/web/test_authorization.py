@@ -7,9 +7,9 @@ import sys
 
 import pytest
 
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User
-from kvstore.testing.launch.processes import free_ports
 from tests.dashboard.monitor.shell import WAIT_S, environment
 from tests.dashboard.web.dashboards import dashboard_of
 

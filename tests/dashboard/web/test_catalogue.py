@@ -8,11 +8,11 @@ from contextlib import closing
 import pytest
 from playwright.sync_api import expect
 
-from kvstore.cli.local_cluster.fault_socket import Request, connect, send_request
+from kvstore.cli.local.fault_socket import Request, connect, send_request
 from kvstore.cli.ui_faults import faults_of
 from kvstore.client import Client, ClientError, Compacted, OutcomeUnknown
-from kvstore.testing.kinds.catalogue import CATALOGUE
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.nemesis.catalogue import CATALOGUE
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, paste
 from tests.dashboard.web.dashboards import button, started
 from tests.harness.ports import free_base_port
@@ -33,7 +33,7 @@ def hiccup(self, number: Target, *, times: int = 2):
 
 if {"local", "ui"} & set(sys.orig_argv):
     from dataclasses import replace
-    from kvstore.testing.kinds.catalogue import CATALOGUE, OFFERED
+    from kvstore.nemesis.catalogue import CATALOGUE, OFFERED
     kind = replace(OFFERED["pause"], name="hiccup", method=hiccup, discards="its breath")
     OFFERED["hiccup"] = kind
     CATALOGUE["hiccup"] = hiccup

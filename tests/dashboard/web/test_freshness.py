@@ -6,9 +6,9 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Put
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.dashboard.keys import ROWS
 from kvstore.testing import Cluster, User
-from kvstore.testing.launch.processes import wait_until
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.web.dashboards import ON_ONE_SERVER, button, dashboard_of
 

@@ -6,7 +6,7 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Put
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, paste
 from tests.dashboard.web.dashboards import ON_ONE_SERVER, button
 

@@ -7,8 +7,8 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Client
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.dashboard.probe import PREFIX
-from kvstore.testing.launch.processes import wait_until
 from tests.dashboard.monitor.shell import WAIT_S, paste
 from tests.dashboard.web.dashboards import started
 from tests.harness.ports import free_base_port

@@ -6,8 +6,8 @@ import re
 from playwright.sync_api import expect
 
 from kvstore.client import Client, ClientError
+from kvstore.cluster.credentials.security import User, enable_auth
 from kvstore.testing import wait_until
-from kvstore.testing.access.security import User, enable_auth
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.web.dashboards import started
 from tests.harness.ports import free_base_port

@@ -4,8 +4,8 @@ import pytest
 from playwright.sync_api import expect
 
 from kvstore.client import Put
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.dashboard.leases import MANY_KEYS
-from kvstore.testing.launch.processes import wait_until
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.web.dashboards import button
 

@@ -6,10 +6,10 @@ import time
 import pytest
 from playwright.sync_api import expect
 
-from kvstore.cli.local_cluster.fault_socket import Request, connect, send_request
-from kvstore.cli.local_cluster.timeline import MAX_ENTRIES
+from kvstore.cli.local.fault_socket import Request, connect, send_request
+from kvstore.cli.local.timeline import MAX_ENTRIES
 from kvstore.client import Client
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.dashboard.monitor.shell import WAIT_S, paste
 from tests.dashboard.web.dashboards import button, started
 from tests.harness.ports import free_base_port

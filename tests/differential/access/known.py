@@ -10,8 +10,8 @@ from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from kvstore.api import errors
-from kvstore.server.rpc.auth import ROOT_NEEDS_PASSWORD
-from kvstore.server.rpc.downgrade import NOT_IMPLEMENTED
+from kvstore.server.services.auth import ROOT_NEEDS_PASSWORD
+from kvstore.server.services.downgrade import NOT_IMPLEMENTED
 from tests.differential.access.callers import Caller
 from tests.differential.access.requests import Request
 from tests.differential.access.responses import BAD_JSON

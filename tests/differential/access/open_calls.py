@@ -7,7 +7,7 @@ Each function begins its call on both servers, runs `change`, and compares what 
 from contextlib import ExitStack, contextmanager
 
 from kvstore.api.errors import PERMISSION_DENIED
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.differential.access.callers import ADMIN, Caller
 from tests.differential.access.fields import LONG_TTL_S
 from tests.differential.access.known import Case, failed, is_denied

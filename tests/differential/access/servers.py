@@ -13,8 +13,8 @@ from queue import SimpleQueue
 import grpc
 from google.protobuf import json_format
 
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.server.gateway.routes import ROUTES
-from kvstore.testing.launch.processes import free_ports
 from kvstore.tls.certificates import CLIENT_USAGE, PEER_USAGE, Authority
 from tests.differential.access.callers import CERTIFICATES, JWT_SECRET, Tokens
 from tests.differential.sides import ANSWER_SECONDS, Failure

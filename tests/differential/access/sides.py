@@ -4,7 +4,7 @@ from collections import Counter
 from contextlib import ExitStack
 from dataclasses import dataclass, field, replace
 
-from kvstore.testing.launch.processes import PROGRAM, wait_until
+from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from tests.differential import known as known_without_users
 from tests.differential.access import known, older_etcd
 from tests.differential.access.callers import ADMIN

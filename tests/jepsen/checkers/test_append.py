@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import append
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 
 def txn(start: int, end: int, *steps: tuple[Any, ...], outcome: Outcome = Outcome.OK) -> Op:

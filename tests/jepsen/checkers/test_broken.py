@@ -10,7 +10,7 @@ import pytest
 from jepsen.checkers import append
 from jepsen.report.terminal import summary
 from jepsen.verdict import MAX_FINDINGS, Finding, Findings
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 from tests.jepsen.checkers.broken import BROKEN
 from tests.jepsen.checkers.checks import CHECKS
 

@@ -13,7 +13,7 @@ from jepsen.checkers import append, revisions, watch
 from jepsen.checkers.leases import NS_PER_S, check_leases, check_locks
 from jepsen.checkers.sets import check_set
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 from tests.jepsen.checkers.brute_force import append_model, claims_hold, explained, set_model
 from tests.jepsen.served import serve_registers
 

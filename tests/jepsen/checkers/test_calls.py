@@ -4,14 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen import check, history
-from jepsen.chaos.absent_rpcs import absent_rpcs
+from jepsen import history
 from jepsen.checkers.calls import OPERATOR, RUN, check_calls, untested_rpcs
+from jepsen.cli import check
 from jepsen.history import CallCount, CallError, Op, Outcome
+from jepsen.rounds.absent_rpcs import absent_rpcs
 from kvstore.api import errors
 from kvstore.api.errors import Code, Status
 from kvstore.api.version import version_lines
-from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
+from kvstore.cluster.recording.records import NS_PER_S, Fault, Validity
 
 LOCK = "v3lockpb.Lock/Lock"
 UNIMPLEMENTED = Status(Code.UNIMPLEMENTED, "unknown method RangeStream")

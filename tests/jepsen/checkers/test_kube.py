@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from jepsen.checkers import kube
 from jepsen.history import Op, Outcome
 from jepsen.report.circumstances import time_of
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 PODS = "kube/pods/"
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from jepsen import history
 from jepsen.checkers import linearizable
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 from tests.jepsen.served import serve_registers
 
 

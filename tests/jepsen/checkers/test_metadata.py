@@ -7,7 +7,7 @@ import pytest
 from jepsen.checkers import metadata
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 ANN, GRANT = "user/ann", "user/ann/root"
 

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import once
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 OK, INFO, FAIL = Outcome.OK, Outcome.INFO, Outcome.FAIL
 

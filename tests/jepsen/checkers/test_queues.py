@@ -11,7 +11,7 @@ from jepsen.checkers import queues
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.checkers.queues import ELECTION, LOCK_SERVICE, check_queue
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 A, B, A_LATER = ["a", 2, 2, "v"], ["b", 3, 3, "v"], ["a", 2, 4, "w"]
 

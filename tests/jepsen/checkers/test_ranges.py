@@ -7,7 +7,7 @@ import pytest
 
 from jepsen.checkers.ranges import Item, check, runs_of
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 KEYS = 12
 

@@ -8,12 +8,12 @@ import pytest
 from jepsen.checkers.leases import NS_PER_S
 from jepsen.checkers.requests import FUTURE, REQUESTS, check_requests, difference, to_json
 from jepsen.history import Op, Outcome
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import run
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import run
 from kvstore.api import errors
 from kvstore.api.errors import COMPACTED, FUTURE_REV, KEY_NOT_FOUND, LEASE_NOT_FOUND, NO_LEADER
+from kvstore.cluster.recording.records import Validity
 from kvstore.pb.kv_pb2 import KeyValue
-from kvstore.testing.recording.records import Validity
 
 
 def answered(f: str, request: Any, revision: int, **response: Any) -> Op:

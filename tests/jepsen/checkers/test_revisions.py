@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from jepsen.checkers import linearizable, revisions
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 from tests.jepsen.served import serve_registers
 
 seeds = st.integers(0, 1 << 32)

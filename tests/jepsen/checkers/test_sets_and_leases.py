@@ -12,7 +12,7 @@ from jepsen.checkers.leases import check_leases, check_locks
 from jepsen.checkers.sets import check_bank, check_set
 from jepsen.history import Op
 from jepsen.verdict import Verdict
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 from tests.jepsen.checkers.histories import FAIL, INFO, made
 
 element, bank, lease, lock = made("set"), made("bank"), made("lease"), made("lock")

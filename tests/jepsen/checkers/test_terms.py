@@ -5,7 +5,7 @@ from random import Random
 import pytest
 
 from jepsen.checkers import terms
-from kvstore.testing.recording.records import Fault, Sample
+from kvstore.cluster.recording.records import Fault, Sample
 
 
 def report(term, vote, applied, *, applied_term=None, lead="0", member="a"):

@@ -13,7 +13,7 @@ from jepsen.checkers.users import (
     check_users,
 )
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 RIGHTS = ["read", "write", "password"]
 

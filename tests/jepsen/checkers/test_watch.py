@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from jepsen.checkers import watch
 from jepsen.checkers.compactions import Compaction
 from jepsen.history import Op, Outcome
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
 
 Responses = list[list[Any]]
 

@@ -6,20 +6,20 @@ from unittest.mock import Mock
 
 import pytest
 
-from jepsen.chaos.client import Connection, Failed
-from jepsen.chaos.recorder import Recorder
 from jepsen.checkers import watchers
 from jepsen.checkers.compactions import FOREVER, Compaction, compactions
 from jepsen.checkers.excuses import skipped_rules
 from jepsen.history import Op, Outcome
-from jepsen.sim.plan import Plan
-from jepsen.sim.simulator import run
+from jepsen.rounds.client import Connection, Failed
+from jepsen.rounds.recorder import Recorder
+from jepsen.simulator.plan import Plan
+from jepsen.simulator.simulator import run
 from jepsen.workloads.kube import Kube
 from jepsen.workloads.watch import Watch
 from jepsen.workloads.watch_stream import WatchStream
 from jepsen.workloads.watchers import Watchers
+from kvstore.cluster.recording.records import Fault
 from kvstore.pb.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
-from kvstore.testing.recording.records import Fault
 
 WRITES = [Op(0, "watchers", "put", "b", f"v{r}", r, r, Outcome.OK, None, r) for r in range(2, 9)]
 COMPACTIONS = [Compaction(4, time=50), Compaction(7, time=200)]

@@ -7,7 +7,7 @@ from kvstore.cli.main import main
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.mvcc import range as reads
 from kvstore.server.mvcc.store import Store
-from kvstore.server.rpc.callers import Callers
+from kvstore.server.services.callers import Callers
 from raft import MessageKind, raft
 
 

@@ -4,12 +4,12 @@ import contextlib
 import functools
 import threading
 
-from jepsen.chaos import tuning
-from jepsen.chaos.invocation import ask
-from jepsen.chaos.nemesis import start_cluster
-from jepsen.episodes.model.state import Limits
 from jepsen.episodes.session import Session, Tally
-from kvstore.testing.launch.processes import PROGRAM
+from jepsen.model.state import Limits
+from kvstore.cli.chaos.invocation import ask
+from kvstore.cluster.processes.launch import PROGRAM
+from kvstore.nemesis import tuning
+from kvstore.nemesis.driver import start_cluster
 
 
 @functools.cache

@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
-from jepsen.chaos.faults import lagging
 from jepsen.episodes import faults
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.survey import survey
 from jepsen.episodes.watches import Watches
-from kvstore.testing.launch.processes import PROGRAM, NotInTime
+from kvstore.cluster.processes.launch import PROGRAM, NotInTime
+from kvstore.nemesis.faults import lagging
 from tests.jepsen.episodes import planted
 from tests.jepsen.episodes.sessions import new_session
 

@@ -7,7 +7,7 @@ import pytest
 
 from jepsen.episodes.draws import keys
 from jepsen.episodes.draws.base import Draws
-from jepsen.episodes.model.state import State
+from jepsen.model.state import State
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeRequest, TxnRequest
 

@@ -4,14 +4,14 @@ from random import Random
 
 import pytest
 
-from jepsen.episodes.model import RULES, access
-from jepsen.episodes.model.rule import Refused
-from jepsen.episodes.model.state import State, User
+from jepsen.model import RULES, access
+from jepsen.model.rule import Refused
+from jepsen.model.state import State, User
 from kvstore.api import errors
 from kvstore.api.rpcs import find_rpc
 from kvstore.pb.auth_pb2 import Permission
 from kvstore.pb.rpc_pb2 import NOSPACE, RangeRequest
-from tests.jepsen.chaos.senders import ALL_RPCS
+from tests.jepsen.rounds.senders import ALL_RPCS
 
 PUT = {"request_put": {"key": b"a"}}
 

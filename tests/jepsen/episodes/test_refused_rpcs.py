@@ -5,9 +5,9 @@ import pytest
 from jepsen.episodes import episode, faults, outcomes
 from jepsen.episodes.episode import Episode
 from jepsen.episodes.outcomes import Unanswered, Violation
-from tests.jepsen.chaos.senders import ALL_RPCS, ONLY_IN_EPISODES
 from tests.jepsen.episodes.sessions import new_session
 from tests.jepsen.refusing import UNAVAILABLE, UNEXPLAINED, Refusal
+from tests.jepsen.rounds.senders import ALL_RPCS, ONLY_IN_EPISODES
 
 pytestmark = pytest.mark.medium
 

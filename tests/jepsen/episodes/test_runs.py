@@ -15,13 +15,13 @@ from jepsen.episodes.draws.base import RequestKind
 from jepsen.episodes.episode import Episode, fault_of
 from jepsen.episodes.outcomes import Unanswered, Violation
 from jepsen.report import harm, headline
+from kvstore.cluster.recording.records import Validity
 from kvstore.testing import wait_until
-from kvstore.testing.recording.records import Validity
+from tests.cluster.proxies.nft import why_not
+from tests.harness.chaos import chaos, chaos_here, start
 from tests.harness.etcdctl import distro_binary
-from tests.jepsen.commands import chaos, chaos_here, start
 from tests.jepsen.episodes.sessions import flags
 from tests.jepsen.refusing import UNEXPLAINED, Refusal
-from tests.testing.nft import why_not
 
 SEED = 1
 SHORT_ROUNDS = ["--size=1", "--seconds=4", "--fault-seconds=0.1", f"--seed={SEED}"]

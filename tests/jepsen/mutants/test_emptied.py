@@ -84,7 +84,7 @@ def test_the_test_that_notices_is_named_and_others_notice_nothing() -> None:
     ("source", "folder"),
     [
         ("kvstore/server/lease/lessor.py", "tests/server/lease"),
-        ("jepsen/sim/shrink.py", "tests/jepsen/sim"),
+        ("jepsen/simulator/shrink.py", "tests/jepsen/simulator"),
         ("raft/raft.py", "tests/raft"),
     ],
 )

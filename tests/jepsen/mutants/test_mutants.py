@@ -24,7 +24,7 @@ from jepsen.mutants.registry import Mutant, Patches, Sim, mutants
 from jepsen.power.run import Kind
 from kvstore.server.storage.wal.writer import WalWriter
 from kvstore.testing import Cluster, MemberEnded
-from kvstore.testing.world.loop import Violation
+from kvstore.testing.simulation.machines.loop import Violation
 from tests.harness.recorded_seeds import recorded_seeds
 
 ROOT = Path(__file__).parents[3]

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.power import disk
-from jepsen.power.disk import PowerDisk
 from jepsen.power.run import cut_again_and_again
-from kvstore.testing.recording.records import Validity
+from kvstore.cluster.recording.records import Validity
+from kvstore.nemesis.faults import power_disk
+from kvstore.nemesis.faults.power_disk import PowerDisk
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "-"),
+    pytest.mark.skipif(bool(power_disk.missing()), reason=power_disk.missing() or "-"),
 ]
 
 CUTS = 20

@@ -7,14 +7,14 @@ from random import Random
 import grpc
 import pytest
 
-from jepsen.power import disk
 from jepsen.power.run import powered_cluster
+from kvstore.cluster.processes.launch import PROGRAM
+from kvstore.nemesis.faults import power_disk
 from kvstore.server.storage.durable import sync_path
 from kvstore.testing import MemberEnded, wait_until
-from kvstore.testing.launch.processes import PROGRAM
 from tests.harness.client import Client
 
-pytestmark = pytest.mark.skipif(bool(disk.missing()), reason=disk.missing() or "-")
+pytestmark = pytest.mark.skipif(bool(power_disk.missing()), reason=power_disk.missing() or "-")
 
 FLAGS = ("--unsafe-no-fsync", "--backend-batch-interval=5ms")
 DATABASE, LOG = "member/snap/db", "member/wal/*.wal"

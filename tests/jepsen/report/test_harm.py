@@ -12,7 +12,7 @@ from jepsen.mutants.registry import Chaos, mutants
 from jepsen.report import harm, headline
 from jepsen.report.terminal import summary
 from jepsen.verdict import Finding, Verdict
-from kvstore.testing.recording.records import NS_PER_S, Fault, Validity
+from kvstore.cluster.recording.records import NS_PER_S, Fault, Validity
 
 WORST_FIRST = [
     ("episodes", "changed by a fault"),
@@ -50,8 +50,9 @@ def test_a_more_harmful_finding_leads_even_if_it_came_later(worse, milder) -> No
 
 
 def test_every_kind_of_finding_is_ranked() -> None:
-    root = Path(jepsen.__file__).parent
-    paths = [path for folder in ("chaos", "checkers") for path in (root / folder).rglob("*.py")]
+    root = Path(jepsen.__file__).parents[1]
+    folders = ("jepsen/rounds", "jepsen/checkers", "kvstore/nemesis")
+    paths = [path for folder in folders for path in (root / folder).rglob("*.py")]
     kinds = {kind for path in paths for kind in kinds_in(path)}
     assert {"two holders", "no recovery", "wrong prev_kv"} <= kinds
     of_chaos = [mutant for mutant in mutants().values() if isinstance(mutant.hunt, Chaos)]

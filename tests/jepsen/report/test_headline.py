@@ -4,15 +4,15 @@ from dataclasses import replace
 
 import pytest
 
-from jepsen.chaos.faults import FAULTS
-from jepsen.chaos.server_command import mutant_outcome
 from jepsen.checkers import linearizable, monotonic, revisions
+from jepsen.cli.server_command import mutant_outcome
 from jepsen.history import Outcome
 from jepsen.mutants.registry import Chaos, mutants
 from jepsen.report import glossary, headline
 from jepsen.report.terminal import summary
 from jepsen.verdict import Finding, Findings, Verdict
-from kvstore.testing.recording.records import Fault, Validity
+from kvstore.cluster.recording.records import Fault, Validity
+from kvstore.nemesis.faults import FAULTS
 from tests.jepsen.reports import MS, register, stale_read
 
 STALE = "Invalid: a read on m2 returned the old value 712, 9 ms after 744 was acknowledged."

@@ -6,15 +6,15 @@ from random import Random
 
 import pytest
 
-from jepsen.chaos.faults import FAULTS
-from jepsen.chaos.judging import judge
-from jepsen.chaos.recorder import Recorder
 from jepsen.history import Op, Outcome, Record
 from jepsen.report import counter_example, glossary, html
 from jepsen.report.series import intervals
+from jepsen.rounds.judging import judge
+from jepsen.rounds.recorder import Recorder
 from jepsen.verdict import Finding, Verdict
 from jepsen.workloads import WORKLOADS
-from kvstore.testing.recording.records import Fault, Sample, Validity, reigns
+from kvstore.cluster.recording.records import Fault, Sample, Validity, reigns
+from kvstore.nemesis.faults import FAULTS
 from tests.jepsen.reports import register, server_page, stale_read
 from tests.jepsen.served import serve_registers
 

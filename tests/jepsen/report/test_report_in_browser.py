@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.report import html
 from kvstore.testing.report import program
 from tests.clients.browser import CHROMIUM, Browser
 from tests.jepsen.reports import HOSTILE, MARKUP, program_run, server_page
@@ -55,7 +54,7 @@ def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 
 
 def show(browser: Browser, folder: Path, page: str) -> None:
-    html.write(folder / "report.html", page)
+    (folder / "report.html").write_text(page, encoding="utf-8")
     browser.open((folder / "report.html").as_uri())
     browser.run(UNFOLD)
 

@@ -3,8 +3,8 @@
 from jepsen.history import Op, Outcome
 from jepsen.report.terminal import summary
 from jepsen.verdict import Finding, Verdict
-from kvstore.testing.recording.records import NS_PER_S as S
-from kvstore.testing.recording.records import Fault, Validity
+from kvstore.cluster.recording.records import NS_PER_S as S
+from kvstore.cluster.recording.records import Fault, Validity
 
 FAULTS = [Fault(name, ["m1"], at * S, (at + 1) * S) for name, at in [("pause", 1), ("kill", 20)]]
 DIFFER = Finding("members differ", "after kill", time=22 * S, since=19 * S, until=30 * S)

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.chaos.faults import FAULTS
 from jepsen.soak.cli import soak
 from jepsen.soak.rounds import CUTS, MAX_CUTS, SIZES, Ended, Round, rounds, run_round
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
+from kvstore.nemesis.faults import FAULTS
 
 
 def round_(directory: Path, seed: int, program: str) -> Round:

@@ -15,7 +15,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply.applier import Applier
 from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.membership.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.contract import TABLES, Backend
 from kvstore.server.storage.backend.memory import MemoryBackend

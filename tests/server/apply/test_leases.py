@@ -7,7 +7,7 @@ from kvstore.server.apply.applier import Applier
 from kvstore.server.apply.operations import run_to_end
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.members.cluster import Cluster
+from kvstore.server.membership.cluster import Cluster
 from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.backend.contract import LEASES
 from kvstore.server.storage.backend.memory import MemoryBackend

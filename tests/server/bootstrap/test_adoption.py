@@ -13,12 +13,12 @@ from subprocess import PIPE, Popen
 
 import pytest
 
+from kvstore.cluster.processes.launch import PROGRAM, free_ports
 from kvstore.pb import rpc_pb2
 from kvstore.server.bootstrap.datadir import DataDirError
 from kvstore.server.config.config import Config
 from kvstore.server.mvcc.store import Store
 from kvstore.server.storage.errors import StorageError
-from kvstore.testing.launch.processes import PROGRAM, free_ports
 from tests.clients.install import ETCD_34, ETCDCTL_34
 from tests.harness.client import Client, delete_op, put_op
 from tests.harness.cluster import Cluster

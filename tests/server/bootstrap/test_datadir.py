@@ -14,7 +14,7 @@ import pytest
 
 from kvstore.server.bootstrap import datadir, reader
 from kvstore.server.formats import DATABASE, LEVEL
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.membership.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.applied import load_applied, store_applied
 from kvstore.server.node.bootstrap import first_position

@@ -9,8 +9,8 @@ from kvstore.server.bootstrap import identity_file
 from kvstore.server.bootstrap.state import Header
 from kvstore.server.config.config import Config
 from kvstore.server.identity.values import NO_DATA, UNNAMED, ClusterIncarnation
-from kvstore.server.members.changes import encode_dir_incarnation
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.membership.changes import encode_dir_incarnation
+from kvstore.server.membership.cluster import Cluster, MemberInfo
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.storage.backend.contract import LEASES
 from kvstore.server.storage.backend.memory import MemoryBackend

@@ -16,7 +16,7 @@ from kvstore.server.bootstrap import datadir
 from kvstore.server.bootstrap.join import JoinError, fetch, find_cluster
 from kvstore.server.config.config import Config, ConfigError
 from kvstore.server.formats import LEVEL, OLDEST_LEVEL
-from kvstore.server.members.ids import compute_member_id
+from kvstore.server.membership.ids import compute_member_id
 from kvstore.server.peer.handshake import CLUSTER_LEVEL_HEADER, PEER_PROTOCOL_HEADER
 
 OURS = {PEER_PROTOCOL_HEADER: "1", CLUSTER_LEVEL_HEADER: str(LEVEL)}

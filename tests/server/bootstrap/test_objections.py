@@ -7,11 +7,11 @@ import sys
 
 import pytest
 
+from kvstore.cluster.processes import launch
 from kvstore.server.main.process import OBJECTION_S
 from kvstore.server.main.readiness import NO_PEERS_VARIABLE
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.testing import Cluster
-from kvstore.testing.launch import processes
 from tests.harness.hosts import READY, WAIT_S
 
 MUTUAL_TLS = {"tls": "mutual", "peer_tls": True}
@@ -36,7 +36,7 @@ sys.exit(main())
 def test_a_peer_that_has_dialed_is_heard_however_late_its_handshake_ends(tmp_path, options):
     with Cluster(1, tmp_path, flags=["--strict-reconfig-check=false"], **options) as cluster:
         cluster.start()
-        founder, flags = cluster.members[0], cluster.command(0)[len(processes.PROGRAM) :]
+        founder, flags = cluster.members[0], cluster.command(0)[len(launch.PROGRAM) :]
         command = [sys.executable, "-c", PAUSES_UNTIL_DIALED, "server", *flags]
         cluster.add_member(), cluster.add_member()
         founder.kill()
@@ -56,7 +56,7 @@ def test_a_peer_that_has_dialed_is_heard_however_late_its_handshake_ends(tmp_pat
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_a_starved_member_waits_for_a_connection_in_the_kernels_queue_but_not_for_ever(is_silent):
     async def main():
-        [port], transport = processes.free_ports(1), PeerTransport(1, 1)
+        [port], transport = launch.free_ports(1), PeerTransport(1, 1)
         await transport.listen([f"http://127.0.0.1:{port}"])
         with socket.create_connection(("127.0.0.1", port)) as caller:  # the loop does not run
             if not is_silent:
@@ -72,21 +72,21 @@ def test_a_starved_member_waits_for_a_connection_in_the_kernels_queue_but_not_fo
 
 @pytest.mark.medium
 def test_only_the_first_start_on_a_port_that_was_just_drawn_skips_the_wait(tmp_path, monkeypatch):
-    skipped, launch = [], processes.ProcessGroup
+    skipped, start = [], launch.ProcessGroup
 
     def record(command, log_path, env, pass_fds):
         skipped.append(NO_PEERS_VARIABLE in env)
-        return launch(command, log_path, env, pass_fds)
+        return start(command, log_path, env, pass_fds)
 
-    monkeypatch.setattr(processes, "ProcessGroup", record)
+    monkeypatch.setattr(launch, "ProcessGroup", record)
     monkeypatch.setenv(NO_PEERS_VARIABLE, "1")
     with Cluster(1, tmp_path / "drawn") as cluster:
         cluster.start()
         cluster.kill(0)
         shutil.rmtree(cluster.members[0].data_dir)
         cluster.start()
-    fixed = {"flags": [f"--listen-peer-urls=http://127.0.0.1:{processes.free_ports(1)[0]}"]}
-    for name, options in (("fixed", fixed), ("wrapped", {"program": ("env", *processes.PROGRAM)})):
+    fixed = {"flags": [f"--listen-peer-urls=http://127.0.0.1:{launch.free_ports(1)[0]}"]}
+    for name, options in (("fixed", fixed), ("wrapped", {"program": ("env", *launch.PROGRAM)})):
         with Cluster(1, tmp_path / name, **options) as cluster:
             cluster.start(wait=False)
     assert skipped == [True, False, False, False]

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli.main import main
-from kvstore.testing.launch.processes import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster
 from tests.harness.data_directory import set_format

@@ -3,7 +3,7 @@
 from itertools import product
 
 from kvstore.server.bootstrap.join import Remote
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership.cluster import MemberInfo
 
 
 def test_only_voters_other_than_the_asker_count_towards_a_quorum():

@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from kvstore.server.bootstrap import identity_file
-from kvstore.server.members.ids import compute_member_id
+from kvstore.server.membership.ids import compute_member_id
 from tests.harness.hosts import VOTES, WAIT_S, add_voter
 from tests.harness.linux import only_on_linux
 from tests.harness.repairs import remove_failing_member, remove_leader_of_two_and_crash

@@ -6,9 +6,9 @@ import signal
 
 import pytest
 
+from kvstore.cluster.processes.launch import PROGRAM, Member, Place, free_ports
 from kvstore.server.bootstrap.datadir import JOINING
 from kvstore.testing import Cluster, wait_until
-from kvstore.testing.launch.processes import PROGRAM, Member, Place, free_ports
 from tests.client.peers import etcd_binary
 
 WAIT_S = 120

@@ -15,7 +15,7 @@ from kvstore.server.config.config import (
 from kvstore.server.config.rules import verify, verify_bootstrap
 from kvstore.server.flags.settings import build_config
 from kvstore.server.flags.sources import parse_command_line, read_settings
-from kvstore.server.members.urls import UrlError, check_url, parse_urls, split_host_port
+from kvstore.server.membership.urls import UrlError, check_url, parse_urls, split_host_port
 from kvstore.server.node.request import MAX_REQUEST_BYTES
 
 TWO = ["--listen-client-urls=http://127.0.0.1:1", "--advertise-client-urls=http://127.0.0.1:1"]

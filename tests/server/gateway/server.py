@@ -15,11 +15,11 @@ from typing import Any
 
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.pb import kv_pb2, lock_pb2, rpc_pb2
-from kvstore.server.front.calls import Call
-from kvstore.server.front.http import HttpRouter
-from kvstore.server.front.listener import Listener
-from kvstore.server.front.router import GrpcRouter, SendMessages
-from kvstore.server.front.site import Site
+from kvstore.server.client_port.calls import Call
+from kvstore.server.client_port.http import HttpRouter
+from kvstore.server.client_port.listener import Listener
+from kvstore.server.client_port.router import GrpcRouter, SendMessages
+from kvstore.server.client_port.site import Site
 from kvstore.server.gateway.app import Gateway
 from kvstore.server.gateway.routes import ALIAS, PREFIX
 from kvstore.server.sockets import SocketOptions, listen_tcp

@@ -9,7 +9,7 @@ import pytest
 from kvstore.api.errors import TOO_MANY_OPS, Code, EtcdError
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.pb.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
-from kvstore.server.front.exchange import Exchange
+from kvstore.server.client_port.exchange import Exchange
 from kvstore.server.gateway.convert import (
     INLINE_BYTES,
     INLINE_VALUES,
@@ -20,7 +20,7 @@ from kvstore.server.gateway.convert import (
 from kvstore.server.gateway.json_out import encode
 from kvstore.server.gateway.routes import ROUTES
 from kvstore.server.gateway.streams import STEP_BYTES, Requests
-from tests.server.front.service import iterations_during
+from tests.server.client_port.service import iterations_during
 from tests.server.scheduling.processor import always_late
 
 PUT, TXN, WATCH = ROUTES["/v3/kv/put"], ROUTES["/v3/kv/txn"], ROUTES["/v3/watch"]

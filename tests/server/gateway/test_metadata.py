@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.api.errors import Code, EtcdError
-from kvstore.server.front.calls import parse_timeout
+from kvstore.server.client_port.calls import parse_timeout
 from kvstore.server.gateway.metadata import call_metadata
 
 

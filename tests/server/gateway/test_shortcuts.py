@@ -6,12 +6,12 @@ import socket
 import pytest
 
 from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb.rpc_pb2 import LeaseKeepAliveResponse
-from kvstore.server.front.access import AccessControl
+from kvstore.server.client_port.access import AccessControl
 from kvstore.server.gateway.app import JSON_PER_BYTE
 from kvstore.server.gateway.convert import INLINE_VALUES
 from kvstore.server.http2.upload_memory import BACKLOG_BYTES
-from kvstore.testing.launch.processes import wait_until
 from tests.server.gateway.server import MAX_RECV_BYTES, WAIT_S, Running, raw
 
 PUT, RANGE, RENEW = "/v3/kv/put", "/v3/kv/range", "/v3/lease/keepalive"

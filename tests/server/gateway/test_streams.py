@@ -10,7 +10,7 @@ import h2.events
 import pytest
 
 from kvstore.api.errors import Code
-from tests.server.front.service import RawClient
+from tests.server.client_port.service import RawClient
 from tests.server.gateway.server import MAX_RECV_BYTES, Running, raw
 
 WATCH, KEEPALIVE = "/v3/watch", "/v3/lease/keepalive"

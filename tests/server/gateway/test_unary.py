@@ -13,7 +13,7 @@ from kvstore.api.errors import Code
 from kvstore.server.gateway.app import JSON_PER_BYTE
 from kvstore.server.gateway.convert import STEP_BYTES
 from kvstore.server.http2.upload_memory import BACKLOG_BYTES
-from tests.server.front.service import RawClient
+from tests.server.client_port.service import RawClient
 from tests.server.gateway.server import MAX_RECV_BYTES, WAIT_S, Running, raw
 
 HEADER = '{"cluster_id":"18446744073709551615","member_id":"1","revision":"2","raft_term":"3"}'

@@ -7,9 +7,9 @@ from contextlib import ExitStack, closing
 
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.server.http2 import upload_memory
-from kvstore.testing.launch.processes import wait_until
-from tests.server.front.service import RawClient
+from tests.server.client_port.service import RawClient
 from tests.server.gateway.server import WAIT_S, Running
 
 BODY = json.dumps({"key": "YQ=="}).encode().ljust(150_000)

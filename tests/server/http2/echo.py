@@ -2,7 +2,7 @@
 
 from dataclasses import dataclass, field
 
-from kvstore.server.front.connection import GrpcConnection
+from kvstore.server.client_port.connection import GrpcConnection
 from kvstore.server.http2.connection import Connection
 from kvstore.server.http2.frames import PREFACE
 from kvstore.server.http2.frames import settings as settings_frame

@@ -6,8 +6,8 @@ from dataclasses import dataclass, field
 import h2.connection
 import h2.events
 
-from kvstore.server.front.connection import GrpcConnection
-from kvstore.server.front.messages import PREFIX_BYTES, framed, read_prefix
+from kvstore.server.client_port.connection import GrpcConnection
+from kvstore.server.client_port.messages import PREFIX_BYTES, framed, read_prefix
 from kvstore.server.http2 import upload_memory
 from kvstore.server.http2.frames import FRAME_BYTES
 from kvstore.server.http2.head import HeadCache

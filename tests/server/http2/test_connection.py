@@ -13,8 +13,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.api.errors import Code, Status
-from kvstore.server.front.connection import GrpcConnection
-from kvstore.server.front.messages import framed
+from kvstore.server.client_port.connection import GrpcConnection
+from kvstore.server.client_port.messages import framed
 from kvstore.server.http2 import frames, rate_limit, sending
 from kvstore.server.http2.connection import MAX_IGNORED_STREAMS, SHARE_BYTES
 from kvstore.server.http2.frames import DATA, END_STREAM, Error, frame

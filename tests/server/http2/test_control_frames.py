@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from kvstore.server.front.connection import GrpcConnection
+from kvstore.server.client_port.connection import GrpcConnection
 from kvstore.server.http2 import frames, rate_limit
 from kvstore.server.http2.frames import DATA, END_HEADERS, END_STREAM, HEADERS, Error, frame
 from kvstore.server.http2.head import HeadCache

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.server.front.service import SERVICE, Running
+from tests.server.client_port.service import SERVICE, Running
 from tests.server.http2.rules import RULES, Rule
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.server.front.messages import PREFIX_BYTES
+from kvstore.server.client_port.messages import PREFIX_BYTES
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
 from kvstore.server.http2.upload_memory import POLL_S, STALL_POLLS
 from tests.server.http2.senders import BUDGETS, ENDINGS, SIZE, Port, outcomes, shrink_budgets

@@ -5,7 +5,7 @@ import math
 import pytest
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED
-from kvstore.server.front.connection import UPLOAD_IDLE_S
+from kvstore.server.client_port.connection import UPLOAD_IDLE_S
 from kvstore.server.http2.frames import DATA, frame
 from kvstore.server.http2.sending import NARROW_WINDOW, STREAM_WINDOW
 from tests.server.http2.senders import MOST, SIZE, Port, outcomes, shrink_budgets

@@ -10,9 +10,9 @@ from kvstore.server.identity.processes import Processes
 from kvstore.server.identity.values import NO_DATA, ClusterIncarnation, Identity, Introduction
 from kvstore.server.identity.view import View
 from kvstore.server.identity.waiting import Waiting
-from kvstore.server.members.changes import encode_dir_incarnation
-from kvstore.server.members.cluster import Cluster, MemberInfo
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.changes import encode_dir_incarnation
+from kvstore.server.membership.cluster import Cluster, MemberInfo
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.request import Kind, encode
 from kvstore.server.peer.stats import Stats
 from kvstore.server.storage.backend.memory import MemoryBackend

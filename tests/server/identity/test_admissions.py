@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.server.identity.admissions import effective_incarnation, next_start
 from kvstore.server.identity.values import INTRODUCTION_TTL_S, MAX_EARLIER_NONCES
-from kvstore.server.members.changes import decode_dir_incarnation
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.changes import decode_dir_incarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from raft import CONF_CHANGE, NORMAL, Role, SnapshotMeta
 from tests.server.identity.states import (
     BOTH,

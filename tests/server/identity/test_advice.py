@@ -14,9 +14,9 @@ from kvstore.server.identity.values import (
     ClusterIncarnation,
     Identity,
 )
-from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.incarnation import DirectoryIncarnation
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.cluster import MemberInfo
+from kvstore.server.membership.incarnation import DirectoryIncarnation
+from kvstore.server.membership.terms import Position
 from kvstore.server.node.bootstrap import FIRST_INDEX, FIRST_TERM
 from tests.server.identity.states import BOTH, DIRECTORY, Member, introduction
 

@@ -14,7 +14,7 @@ from kvstore.server.identity.values import (
     decode_identity,
     encode,
 )
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.terms import Position
 from kvstore.server.node.bootstrap import FIRST_INDEX, FIRST_TERM
 from tests.server.identity.states import STRANGER, Member, dir_incarnation, directory, introduction
 

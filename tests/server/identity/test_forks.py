@@ -4,7 +4,7 @@ from itertools import product
 
 from kvstore.server.identity.forks import MAX_REMEMBERED, ForkDetector, committed_at
 from kvstore.server.identity.values import Relation
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.terms import Position
 from raft import NORMAL
 from tests.server.identity.states import BOTH, SNAPSHOT_INDEX, TERM, Member, introduction
 

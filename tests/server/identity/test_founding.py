@@ -17,8 +17,8 @@ from kvstore.server.identity.values import (
     Identity,
     Introduction,
 )
-from kvstore.server.members.incarnation import DirectoryIncarnation
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.incarnation import DirectoryIncarnation
+from kvstore.server.membership.terms import Position
 from kvstore.server.node.bootstrap import FIRST_INDEX, FIRST_TERM
 
 NOW = 100.0

@@ -16,8 +16,8 @@ from kvstore.server.identity.values import (
     decode_introduction,
     encode,
 )
-from kvstore.server.members.incarnation import DirectoryIncarnation
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.incarnation import DirectoryIncarnation
+from kvstore.server.membership.terms import Position
 
 CLUSTER_INCARNATION = ClusterIncarnation(104, True, FORCED, ((105, 106),))
 IDENTITY = Identity(

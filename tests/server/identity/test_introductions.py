@@ -16,8 +16,8 @@ from kvstore.server.identity.values import (
     UNNAMED,
     ClusterIncarnation,
 )
-from kvstore.server.members.incarnation import DirectoryIncarnation
-from kvstore.server.members.terms import Position
+from kvstore.server.membership.incarnation import DirectoryIncarnation
+from kvstore.server.membership.terms import Position
 from raft import CONF_CHANGE
 from tests.server.identity.states import (
     BOTH,

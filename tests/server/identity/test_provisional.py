@@ -7,8 +7,8 @@ import pytest
 
 from kvstore.server.identity.decisions import Decision
 from kvstore.server.identity.provisional import offer
-from kvstore.server.members.changes import decode_dir_incarnation
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.changes import decode_dir_incarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from raft import CONF_CHANGE, Role
 from tests.server.identity.states import (
     BOTH,

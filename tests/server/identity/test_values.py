@@ -12,8 +12,8 @@ from kvstore.server.identity.values import (
     Identity,
     Relation,
 )
-from kvstore.server.members.cluster import Cluster
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.cluster import Cluster
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.storage.backend.memory import MemoryBackend
 
 

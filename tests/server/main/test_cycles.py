@@ -6,8 +6,8 @@ from contextlib import ExitStack, closing, contextmanager
 import grpc
 import pytest
 
+from kvstore.cluster.processes.launch import NotInTime, wait_until
 from kvstore.testing import Cluster
-from kvstore.testing.launch.processes import NotInTime, wait_until
 from tests.harness.census import PROGRAM, take_census
 from tests.harness.endings import ENDINGS, LEASE, Visitor
 

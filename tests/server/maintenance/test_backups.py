@@ -19,7 +19,7 @@ from kvstore.server.maintenance import conversion
 from kvstore.server.maintenance.backups import Backups, FileBackup, PipedBackup
 from kvstore.server.maintenance.reclaimable_space import Failure, ReclaimableSpace
 from kvstore.server.mvcc.keyvalue import encode_key_value, mod_revision_field, revision_key
-from kvstore.server.rpc.snapshot import Backup
+from kvstore.server.services.snapshot import Backup
 from kvstore.server.storage.backend.contract import META, REVISIONS
 from kvstore.server.storage.backend.lmdb import LmdbBackend
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from kvstore.pb.rpc_pb2 import PutRequest, PutResponse
 from kvstore.server.formats import LEVEL
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.membership.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.applied import load_applied, store_applied
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position

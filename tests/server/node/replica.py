@@ -10,7 +10,7 @@ from kvstore.server.apply.users import encode_operation
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.formats import LEVEL
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.membership.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position

@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from kvstore.api.errors import Status
 from kvstore.pb import rpc_pb2
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.members.cluster import Cluster, MemberInfo
+from kvstore.server.membership.cluster import Cluster, MemberInfo
 from kvstore.server.mvcc.store import Store
 from kvstore.server.node.applied import store_applied
 from kvstore.server.node.member import Limits

@@ -14,7 +14,7 @@ from kvstore.api.errors import (
     EtcdError,
 )
 from kvstore.server.auth.tokens import Identity
-from kvstore.server.members.changes import encode_publish, encode_update
+from kvstore.server.membership.changes import encode_publish, encode_update
 from kvstore.server.node.as_user import (
     SERVER,
     UNCHECKED,

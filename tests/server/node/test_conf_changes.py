@@ -10,8 +10,8 @@ from kvstore.api.errors import (
     EtcdError,
     Status,
 )
-from kvstore.server.members import changes
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership import changes
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.node.conf_changes import (
     MAX_WAITING,
     RETRY_S,

@@ -3,8 +3,8 @@
 from itertools import permutations
 
 from kvstore.server.auth.tokens import Identity
-from kvstore.server.members.changes import encode_dir_incarnation
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership.changes import encode_dir_incarnation
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.as_user import SERVER, UNCHECKED, encode_as
 from kvstore.server.node.bootstrap import FIRST_HARD_STATE, first_position
 from kvstore.server.node.incarnation_entries import dir_incarnations_in

@@ -8,7 +8,7 @@ from kvstore.api.errors import OUTCOME_UNKNOWN, REQUEST_TOO_MANY_REQUESTS, EtcdE
 from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.apply.operations import range_response_steps, run_to_end
 from kvstore.server.apply.txn import read_only_response_steps
-from kvstore.server.front.messages import unframed
+from kvstore.server.client_port.messages import unframed
 from kvstore.server.lease import encoding
 from kvstore.server.lease.lessor import RENEW_EXPIRED
 from kvstore.server.mvcc.creation import created, first_created_steps, modified

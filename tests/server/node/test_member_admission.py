@@ -13,7 +13,7 @@ from kvstore.api.errors import (
     EtcdError,
 )
 from kvstore.server.formats import LEVEL
-from kvstore.server.members.changes import encode_id
+from kvstore.server.membership.changes import encode_id
 from kvstore.server.node import member
 from kvstore.server.node.as_user import SERVER, encode_as
 from kvstore.server.node.conf_changes import build

@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.api.errors import OUTCOME_UNKNOWN, STOPPED, TIMEOUT
 from kvstore.pb.rpc_pb2 import CompactionRequest, DeleteRangeRequest
-from kvstore.server.members.changes import encode_id
+from kvstore.server.membership.changes import encode_id
 from kvstore.server.node.applied import load_applied, store_applied
 from kvstore.server.node.request import Kind
 from kvstore.server.storage.backend.contract import META

@@ -8,8 +8,8 @@ from kvstore.api.errors import (
     STOPPED,
 )
 from kvstore.pb import rpc_pb2
-from kvstore.server.members import changes
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership import changes
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.node.conf_changes import RETRY_S, build
 from kvstore.server.node.member import Limits
 from kvstore.server.node.proposals import Result

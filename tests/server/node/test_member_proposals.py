@@ -14,8 +14,8 @@ from kvstore.api.errors import (
     Status,
 )
 from kvstore.pb import rpc_pb2
-from kvstore.server.members.changes import encode_add
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.membership.changes import encode_add
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.node import proposals
 from kvstore.server.node.member import Limits
 from kvstore.server.node.proposals import Result

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import pytest
 
 from kvstore.server.apply import users
-from kvstore.server.members.changes import encode_id
+from kvstore.server.membership.changes import encode_id
 from kvstore.server.node import conf_changes
 from kvstore.server.node.request import Kind
 from tests.server.node.replica import THIRD, Replica, auth

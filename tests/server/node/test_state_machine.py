@@ -8,9 +8,9 @@ from kvstore.server.apply.sessions import encode_begin
 from kvstore.server.apply.users import encode_login
 from kvstore.server.auth.jwt_tokens import JwtTokens
 from kvstore.server.formats import LEVEL
-from kvstore.server.members import changes
-from kvstore.server.members.cluster import MemberInfo
-from kvstore.server.members.incarnation import DirectoryIncarnation
+from kvstore.server.membership import changes
+from kvstore.server.membership.cluster import MemberInfo
+from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.node.conf_changes import build
 from kvstore.server.node.request import Kind, encode
 from raft import CONF_CHANGE, ConfState, Message, MessageKind, SnapshotMeta, encode_conf_change

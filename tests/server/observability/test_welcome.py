@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from kvstore.pb.rpc_pb2 import NOSPACE
-from kvstore.server.front.http import Request
-from kvstore.server.members.cluster import MemberInfo
+from kvstore.server.client_port.http import Request
+from kvstore.server.membership.cluster import MemberInfo
 from kvstore.server.observability.welcome import welcome_page, welcome_routes
 
 MEMBERS = [

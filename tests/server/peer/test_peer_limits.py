@@ -16,7 +16,7 @@ import pytest
 from kvstore.api.errors import REQUEST_TOO_MANY_REQUESTS, Code
 from kvstore.server.peer import codec, limits, streams
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.server.rpc.peer_calls import PeerMethod
+from kvstore.server.services.peer_calls import PeerMethod
 from raft import Message, MessageKind, SnapshotMeta
 from tests.server.peer.transports import (
     ACCEPTED,

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 
 from kvstore.api.errors import NO_LEADER, EtcdError
+from kvstore.cluster.processes.launch import free_ports
 from kvstore.server.formats import OLDEST_LEVEL
 from kvstore.server.peer.handshake import (
     PROTOCOL_VERSION,
@@ -18,7 +19,6 @@ from kvstore.server.peer.handshake import (
 from kvstore.server.peer.http import Page, Pages
 from kvstore.server.peer.snapshots import SnapshotReader
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.testing.launch.processes import free_ports
 from raft import Message, MessageKind, SnapshotMeta
 
 CLUSTER = 0xC1

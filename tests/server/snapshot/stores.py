@@ -7,7 +7,7 @@ from typing import Any
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.alarms import Alarms
 from kvstore.server.bbolt.reader import Database
-from kvstore.server.members.cluster import Cluster
+from kvstore.server.membership.cluster import Cluster
 from kvstore.server.node.applied import store_applied
 from kvstore.server.snapshot import schema
 from kvstore.server.snapshot.export import export

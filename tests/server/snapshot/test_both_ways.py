@@ -10,7 +10,7 @@ from kvstore.server.apply.alarms import Alarms
 from kvstore.server.bbolt.check import check
 from kvstore.server.bbolt.reader import Database
 from kvstore.server.formats import LEVEL
-from kvstore.server.members.cluster import Cluster, load_level
+from kvstore.server.membership.cluster import Cluster, load_level
 from kvstore.server.snapshot import schema
 from kvstore.server.snapshot.load import load
 from kvstore.server.snapshot.own_database import own_status

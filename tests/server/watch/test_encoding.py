@@ -7,7 +7,7 @@ import pytest
 
 from kvstore.pb.kv_pb2 import Event, KeyValue
 from kvstore.pb.rpc_pb2 import WatchResponse
-from kvstore.server.front.messages import unframed
+from kvstore.server.client_port.messages import unframed
 from kvstore.server.watch import encoding
 
 

@@ -5,7 +5,7 @@ from collections.abc import Sequence
 
 from kvstore.pb.kv_pb2 import Event, KeyValue
 from kvstore.pb.rpc_pb2 import WatchCreateRequest, WatchResponse
-from kvstore.server.front.messages import unframed
+from kvstore.server.client_port.messages import unframed
 from kvstore.server.mvcc.steps import drain
 from kvstore.server.mvcc.store import Changes, Store
 from kvstore.server.storage.backend.memory import MemoryBackend

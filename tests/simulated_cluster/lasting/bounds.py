@@ -10,7 +10,7 @@ The same, if processes start or members change        2 T + 5 (E + S + R) + 30 (
 Each further write, read and renewal                    T + 3 (E + S + R)
 """
 
-from kvstore.testing.world.streams import RETRANSMIT_S
+from kvstore.testing.simulation.machines.streams import RETRANSMIT_S
 from tests.simulated_cluster.lasting.cases import ELECTION_TICKS, Case
 
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Final
 
-from kvstore.testing.world.streams import RETRANSMIT_S
+from kvstore.testing.simulation.machines.streams import RETRANSMIT_S
 
 EVENTS: Final = (
     "none",

@@ -5,12 +5,12 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Any
 
-from jepsen.sim.mistakes.host import Host
-from jepsen.sim.mistakes.site import Site
-from jepsen.sim.mistakes.truth import GroundTruth
+from jepsen.simulator.operator_errors.host import Host
+from jepsen.simulator.operator_errors.site import Site
+from jepsen.simulator.operator_errors.truth import GroundTruth
 from kvstore.pb import rpc_pb2
 from kvstore.server.config.config import Config
-from kvstore.testing.world.loop import Loop, Violation
+from kvstore.testing.simulation.machines.loop import Loop, Violation
 from tests.simulated_cluster.lasting.cases import ELECTION_TICKS, Case
 from tests.simulated_cluster.lasting.slow_hosts import SlowHost, SlowHosts
 

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any, Final
 
-from jepsen.sim.mistakes.site import PATIENCE_S, RETRY_S, initial_cluster, set_flags
-from jepsen.sim.mistakes.upkeep import plan_founding
+from jepsen.simulator.operator_errors.site import PATIENCE_S, RETRY_S, initial_cluster, set_flags
+from jepsen.simulator.operator_errors.upkeep import plan_founding
 from kvstore.pb import rpc_pb2
-from kvstore.testing.world.loop import Violation
+from kvstore.testing.simulation.machines.loop import Violation
 from tests.simulated_cluster.lasting import bounds
 from tests.simulated_cluster.lasting.cluster import SlowCluster
 from tests.simulated_cluster.lasting.slow_hosts import SlowHost

@@ -1,7 +1,7 @@
 """Runs one case on the server's real start code, transport and files, in virtual time.
 
-The safety checks are those of `jepsen.sim.mistakes.truth`: members apply the same entries, and each
-linearizable read has all acknowledged writes.
+The safety checks are those of `jepsen.simulator.operator_errors.truth`: members apply the same
+entries, and each linearizable read has all acknowledged writes.
 """
 
 import asyncio
@@ -10,12 +10,12 @@ from random import Random
 from tempfile import TemporaryDirectory
 from unittest.mock import patch
 
-from jepsen.sim.mistakes import network
-from jepsen.sim.mistakes.start import simulated_starts
-from jepsen.sim.mistakes.truth import GroundTruth
+from jepsen.simulator.operator_errors import network
+from jepsen.simulator.operator_errors.start import simulated_starts
+from jepsen.simulator.operator_errors.truth import GroundTruth
 from kvstore.system.files import memory_directory
-from kvstore.testing.world.aio import new_event_loop
-from kvstore.testing.world.loop import Loop, Process
+from kvstore.testing.simulation.machines.aio import new_event_loop
+from kvstore.testing.simulation.machines.loop import Loop, Process
 from tests.simulated_cluster.lasting import bounds, events
 from tests.simulated_cluster.lasting.cases import Case
 from tests.simulated_cluster.lasting.cluster import LEASE_TTL_S, SlowCluster

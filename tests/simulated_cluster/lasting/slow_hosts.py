@@ -15,12 +15,12 @@ from contextlib import contextmanager
 from typing import Any, Final, cast
 from unittest.mock import patch
 
-from jepsen.sim.mistakes.host import Host
-from jepsen.sim.mistakes.network import Hosts
-from jepsen.sim.mistakes.start import Start
+from jepsen.simulator.operator_errors.host import Host
+from jepsen.simulator.operator_errors.network import Hosts
+from jepsen.simulator.operator_errors.start import Start
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.storage.wal.log import Wal
-from kvstore.testing.world.streams import RETRANSMIT_S
+from kvstore.testing.simulation.machines.streams import RETRANSMIT_S
 
 SYNCS_PER_JOB: Final = 2
 """A commit syncs its pages and then its root. A received snapshot syncs its file and directory."""

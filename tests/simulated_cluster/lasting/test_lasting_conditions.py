@@ -7,7 +7,7 @@ import os
 
 import pytest
 
-from kvstore.testing.world.loop import Violation
+from kvstore.testing.simulation.machines.loop import Violation
 from tests.harness.fixtures import seeds
 from tests.simulated_cluster.lasting.cases import HANG_S, Case, draw_case
 from tests.simulated_cluster.lasting.run import run

@@ -2,9 +2,9 @@
 
 from dataclasses import replace
 
-from kvstore.testing.recording.calls import OK, Call, Hit
-from kvstore.testing.recording.records import Fault
-from kvstore.testing.recording.run import Process, Reach, Recording, Role
+from kvstore.cluster.recording.calls import OK, Call, Hit
+from kvstore.cluster.recording.records import Fault
+from kvstore.cluster.recording.run import Process, Reach, Recording, Role
 
 S = 10**9
 LEASE_S = 10

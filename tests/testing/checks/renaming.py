@@ -5,8 +5,8 @@ import re
 import string
 
 from kvstore.client import prefix_end
-from kvstore.testing.recording.calls import Operation, Pair, Span
-from kvstore.testing.recording.run import Change
+from kvstore.cluster.recording.calls import Operation, Pair, Span
+from kvstore.cluster.recording.run import Change
 
 WORD = re.compile(rb"[0-9A-Za-z]+")
 ALPHABETS = {

@@ -6,9 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.testing.checks import absence
-from kvstore.testing.checks.run import Run
-from kvstore.testing.recording.calls import (
+from kvstore.cluster.recording.calls import (
     Action,
     Call,
     Ending,
@@ -18,8 +16,10 @@ from kvstore.testing.recording.calls import (
     Span,
     Watch,
 )
-from kvstore.testing.recording.records import Fault
-from kvstore.testing.recording.run import Exit, Process, Reach, Recording
+from kvstore.cluster.recording.records import Fault
+from kvstore.cluster.recording.run import Exit, Process, Reach, Recording
+from kvstore.testing.checks import absence
+from kvstore.testing.checks.run import Run
 
 S = 10**9
 

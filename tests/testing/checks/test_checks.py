@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.recording import recorder
+from kvstore.cluster.recording.records import Validity
+from kvstore.cluster.recording.run import Exit, Process, Role
 from kvstore.testing import simulate
 from kvstore.testing.checks import after_healing
 from kvstore.testing.checks.rules import CHECKS
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.recording import recorder
-from kvstore.testing.recording.records import Validity
-from kvstore.testing.recording.run import Exit, Process, Role
 from kvstore.testing.simulation.settings import Settings, using
 from tests.harness.recordings import load
 from tests.testing.checks.said import said_by

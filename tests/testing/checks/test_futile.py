@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from kvstore.cluster.recording.records import Validity
+from kvstore.cluster.recording.run import Exit, Process, Role
 from kvstore.testing.checks.futile import failing_kinds, never_wrote
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.recording.records import Validity
-from kvstore.testing.recording.run import Exit, Process, Role
 from tests.testing.checks.kube_recordings import LEASES, S, fault, lost, recording, renewal, write
 
 BROKEN, FORBIDDEN, MISSING = "500 Internal Server Error", "403 Forbidden", "404 Not Found"

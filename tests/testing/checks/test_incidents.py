@@ -9,11 +9,11 @@ from random import Random, uniform
 import pytest
 
 from kvstore.client import AsyncClient, ClientError, Delete, Key, Put
+from kvstore.cluster.recording.calls import Call, Ending, Span, Watch
+from kvstore.cluster.recording.records import Fault
+from kvstore.cluster.recording.run import Change, Process, Reach, Recording
 from kvstore.testing import simulate
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.recording.calls import Call, Ending, Span, Watch
-from kvstore.testing.recording.records import Fault
-from kvstore.testing.recording.run import Change, Process, Reach, Recording
 from tests.testing.checks.said import said_by
 from tests.testing.simulation import misuse
 from tests.testing.simulation.misuse import serve, until_lost

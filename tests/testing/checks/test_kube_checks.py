@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from kvstore.cluster.recording.calls import Call, Ending, Hit, Span, Watch
+from kvstore.cluster.recording.records import Fault, Validity
+from kvstore.cluster.recording.run import Change, Exit, Process, Reach, Recording, Role
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.recording.calls import Call, Ending, Hit, Span, Watch
-from kvstore.testing.recording.records import Fault, Validity
-from kvstore.testing.recording.run import Change, Exit, Process, Reach, Recording, Role
 
 S = 10**9
 PODS = Span(b"/registry/pods/", b"/registry/pods0")

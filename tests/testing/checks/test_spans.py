@@ -3,8 +3,8 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.cluster.recording.calls import Span
 from kvstore.testing.checks.spans import NEVER, Use, Uses
-from kvstore.testing.recording.calls import Span
 
 KEYS = st.lists(st.sampled_from([b"a", b"b", b"\0"]), min_size=1, max_size=3).map(b"".join)
 SPANS = st.builds(Span, KEYS, st.just(b"") | KEYS).filter(lambda span: span.key < span.limit)

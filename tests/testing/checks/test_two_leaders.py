@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import pytest
 
+from kvstore.cluster.recording.records import Validity
+from kvstore.cluster.recording.run import Exit
 from kvstore.testing.checks.rules import CHECKS
 from kvstore.testing.checks.run import Run
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.recording.records import Validity
-from kvstore.testing.recording.run import Exit
 from tests.testing.checks.kube_recordings import (
     LEASE_S,
     LEASES,

@@ -6,11 +6,11 @@ from html import unescape
 
 import pytest
 
+from kvstore.cluster.recording.calls import Action, Call, Operation
+from kvstore.cluster.recording.key_history import KeyHistory
+from kvstore.cluster.recording.records import Validity
+from kvstore.cluster.recording.run import Change, Line, Process, Recording, Role
 from kvstore.testing.checks.finding import Finding, Found, Level
-from kvstore.testing.recording.calls import Action, Call, Operation
-from kvstore.testing.recording.key_history import KeyHistory
-from kvstore.testing.recording.records import Validity
-from kvstore.testing.recording.run import Change, Line, Process, Recording, Role
 from kvstore.testing.report import cause_lanes, program, tenures
 from kvstore.testing.report.program_run import ProgramRun
 from tests.jepsen.reports import HOSTILE, MS, S, section

@@ -6,9 +6,9 @@ from html import unescape
 
 import pytest
 
-from kvstore.testing.recording.calls import Call, Hit
-from kvstore.testing.recording.records import Fault, Validity
-from kvstore.testing.recording.run import Exit, Line, Process, Recording
+from kvstore.cluster.recording.calls import Call, Hit
+from kvstore.cluster.recording.records import Fault, Validity
+from kvstore.cluster.recording.run import Exit, Line, Process, Recording
 from kvstore.testing.report import program, program_log
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
 from tests.jepsen.reports import HOSTILE, MARKUP, MS, S, program_run, section

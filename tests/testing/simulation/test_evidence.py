@@ -9,10 +9,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvstore.client import AsyncClient, ClientError
+from kvstore.cluster.recording.calls import Action, Call, Hit, Operation
+from kvstore.cluster.recording.records import NS_PER_S, Fault
+from kvstore.cluster.recording.run import Change, Exit, Process, Reach, Recording
 from kvstore.testing.checks.verdict import judge
-from kvstore.testing.recording.calls import Action, Call, Hit, Operation
-from kvstore.testing.recording.records import NS_PER_S, Fault
-from kvstore.testing.recording.run import Change, Exit, Process, Reach, Recording
 from kvstore.testing.simulation import evidence, timeline
 from kvstore.testing.simulation.trial import Outcome, Plan
 from tests.testing.simulation.once import failure

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from kvstore.client import AsyncClient, ClientError, Compacted
+from kvstore.nemesis.catalogue import KINDS
+from kvstore.nemesis.steps import Step
 from kvstore.testing import FaultMissed, simulate
-from kvstore.testing.kinds.catalogue import KINDS
-from kvstore.testing.kinds.steps import Step
 from kvstore.testing.simulation import watchdog
 from kvstore.testing.simulation.trial import Plan
 from tests.testing.simulation import programs

@@ -9,8 +9,8 @@ import sys
 
 import pytest
 
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.testing import simulate
-from kvstore.testing.launch.processes import wait_until
 from kvstore.testing.simulation import progress
 from kvstore.testing.simulation.settings import Settings, using
 

@@ -8,10 +8,10 @@ from itertools import takewhile
 import pytest
 import yaml
 
+from kvstore.cluster.proxies.rpcs import summaries
+from kvstore.cluster.recording.key_history import KeyHistory
+from kvstore.cluster.recording.run import Change
 from kvstore.pb import kv_pb2, rpc_pb2
-from kvstore.testing.calls import summaries
-from kvstore.testing.recording.key_history import KeyHistory
-from kvstore.testing.recording.run import Change
 from kvstore.testing.report import key_tables
 from tests.cli.here import kvstore, output
 from tests.text.kube.values import DB, WEB, deployment, field, secret

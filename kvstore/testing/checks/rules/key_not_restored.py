@@ -34,13 +34,13 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
 from typing import Final
 
+from kvstore.cluster.recording.key_history import Version
 from kvstore.testing.checks import control, counts
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import KEYS, Holding, RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.key_history import Version
 from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR

@@ -12,10 +12,10 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from kvstore.cluster.recording.calls import Action, Call, Span, Watch
+from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.run import Read, RecordedCopy, Run, when
-from kvstore.testing.recording.calls import Action, Call, Span, Watch
-from kvstore.testing.recording.records import NS_PER_S
 from kvstore.text.words import keys_words, quoted
 
 LEVEL: Final = Level.WARNING

@@ -23,12 +23,12 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final, NamedTuple
 
+from kvstore.cluster.recording.calls import OK, Action, Call, Operation, Txn
 from kvstore.testing.checks import counts
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey
 from kvstore.testing.checks.run import KEYS, RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import OK, Action, Call, Operation, Txn
 from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR

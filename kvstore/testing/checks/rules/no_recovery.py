@@ -15,12 +15,12 @@ from collections.abc import Iterator, Sequence
 from itertools import accumulate, pairwise
 from typing import Final
 
+from kvstore.cluster.recording.calls import OPEN, STREAMS, Call
+from kvstore.cluster.recording.records import Fault
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
-from kvstore.testing.recording.calls import OPEN, STREAMS, Call
-from kvstore.testing.recording.records import Fault
 from kvstore.text.words import count, duration, printable, quoted
 
 LEVEL: Final = Level.ERROR

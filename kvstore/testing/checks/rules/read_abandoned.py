@@ -13,11 +13,11 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
+from kvstore.cluster.recording.calls import Action, Call, Span, Watch
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import Use, Uses
-from kvstore.testing.recording.calls import Action, Call, Span, Watch
 from kvstore.text.words import duration, keys_words
 
 LEVEL: Final = Level.ERROR

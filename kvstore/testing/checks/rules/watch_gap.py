@@ -30,14 +30,14 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import Final, NamedTuple
 
+from kvstore.cluster.recording.calls import Action, Call, Ending, Span, Watch
+from kvstore.cluster.recording.records import NS_PER_S
+from kvstore.cluster.recording.run import Change
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.reloads import Reload, Reloads
 from kvstore.testing.checks.run import RecordedCopy, Run, wants, when
 from kvstore.testing.checks.spans import NEVER, Use, Uses
-from kvstore.testing.recording.calls import Action, Call, Ending, Span, Watch
-from kvstore.testing.recording.records import NS_PER_S
-from kvstore.testing.recording.run import Change
 from kvstore.text.words import count, keys_words, quoted
 
 LEVEL: Final = Level.ERROR

@@ -1,7 +1,7 @@
 """A cluster whose conditions outlast its processes, and hit kvstore and etcd in the same way.
 
-Links are the proxies of `kvstore.testing.net.links`, on which a loss stalls the stream for the time
-of a retransmission. Clients reach the members directly.
+Links are the proxies of `kvstore.cluster.proxies.links.proxy`, on which a loss stalls the stream
+for the time of a retransmission. Clients reach the members directly.
 """
 
 import contextlib
@@ -12,7 +12,7 @@ from functools import partial
 from pathlib import Path
 
 from jepsen.hunts.processes import ConnectedCluster
-from kvstore.testing.net.links import Link, Links
+from kvstore.cluster.proxies.links.proxy import Link, Links
 from tests.bench.repairs.conditions.scenario import (
     CUTS,
     LINK_KINDS,

@@ -8,8 +8,8 @@ from typing import Any
 
 import grpc
 
-from kvstore.testing.clusters.member_faults import kill_together
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.faults.member_faults import kill_together
+from kvstore.cluster.processes.launch import wait_until
 from tests.bench.repairs.conditions.clients import reason, request_timeout_s
 from tests.bench.repairs.conditions.scenario import Event, Scenario
 from tests.bench.repairs.fleet import Fleet

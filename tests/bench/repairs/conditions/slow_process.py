@@ -6,7 +6,7 @@ import random
 import signal
 import threading
 
-from kvstore.testing.launch.processes import Member
+from kvstore.cluster.processes.launch import Member
 
 RUN_PER_PAUSE = (0.25, 0.75)
 """How long a process runs, as a share of a pause. It varies, so that members drift apart."""

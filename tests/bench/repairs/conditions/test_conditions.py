@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM, START_S, wait_until
+from kvstore.cluster.processes.launch import PROGRAM, START_S, wait_until
 from tests.bench.repairs.conditions.clients import Clients
 from tests.bench.repairs.conditions.report import has_failed
 from tests.bench.repairs.conditions.scenario import Condition, Event, Kind, Scenario, Scope, draw

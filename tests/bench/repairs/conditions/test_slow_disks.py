@@ -11,7 +11,7 @@ import time
 import grpc
 import pytest
 
-from kvstore.testing.launch.processes import PROGRAM, wait_until
+from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from tests.bench.repairs.conditions.cluster import ImpairedCluster
 from tests.bench.repairs.conditions.scenario import Condition, Event, Kind, Scenario, Scope
 from tests.bench.repairs.conditions.slow_disk import why_unavailable

@@ -9,8 +9,8 @@ from collections.abc import Iterator, Sequence
 from functools import partial
 from pathlib import Path
 
+from kvstore.cluster.processes.launch import NotInTime, wait_until
 from kvstore.system.posix import fcntl
-from kvstore.testing.launch.processes import NotInTime, wait_until
 from tests.bench.repairs.conditions.clients import PREFIX, Clients, request_timeout_s
 from tests.bench.repairs.conditions.cluster import ImpairedCluster
 from tests.bench.repairs.conditions.events import Operator

@@ -223,7 +223,7 @@ def test_a_large_group_needs_no_new_thread(monkeypatch):
 
 
 def test_a_thread_writes_if_the_kernel_refuses(caplog):
-    """As it does while syncs are made to fail or to take longer: see `jepsen.strace`."""
+    """As it does while syncs are made to fail or to lag: see `kvstore.nemesis.faults.strace`."""
 
     async def scenario(folder):
         log = Log(folder)

@@ -11,7 +11,7 @@ from kvstore.server.bootstrap import datadir
 from kvstore.server.lease import encoding
 from kvstore.server.lease.checkpoints import CHECKPOINT_BATCH
 from kvstore.server.main.process import Server
-from kvstore.server.members import rules
+from kvstore.server.membership import rules
 from kvstore.server.node import conf_changes
 from kvstore.server.node.lease_keeper import LeaseKeeper
 from kvstore.server.node.member import Member

@@ -6,11 +6,11 @@ from jepsen.mutants.registry import Patches
 from kvstore.api.errors import COMPACTED, EtcdError
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply import applier, checks, txn
+from kvstore.server.client_port.streams import RpcStream
+from kvstore.server.client_port.websocket import Websocket
 from kvstore.server.flags import settings
-from kvstore.server.front.streams import RpcStream
-from kvstore.server.front.websocket import Websocket
 from kvstore.server.main.process import Server
-from kvstore.server.rpc import maintenance
+from kvstore.server.services import maintenance
 from tests.bench.chaos.fixes.registry import bug, panic
 
 LINE_BYTES = 64 << 10

@@ -14,9 +14,9 @@ from kvstore.server.lease import encoding
 from kvstore.server.node import as_user
 from kvstore.server.node.member import Member
 from kvstore.server.node.request import Kind
-from kvstore.server.rpc.auth import AuthService
-from kvstore.server.rpc.callers import Callers
-from kvstore.server.rpc.core import Core
+from kvstore.server.services.auth import AuthService
+from kvstore.server.services.callers import Callers
+from kvstore.server.services.core import Core
 from kvstore.server.storage.backend.contract import AUTH
 from tests.bench.chaos.fixes.registry import bug, panic
 

@@ -6,8 +6,8 @@ from typing import Any
 
 from jepsen.mutants.registry import Patches
 from kvstore.api.errors import PERMISSION_DENIED, EtcdError
-from kvstore.server.rpc import watch
-from kvstore.server.rpc.callers import Callers
+from kvstore.server.services import watch
+from kvstore.server.services.callers import Callers
 from kvstore.server.watch import encoding, unsynced
 from kvstore.server.watch.queue import Reply
 from kvstore.server.watch.stream import WatchStream

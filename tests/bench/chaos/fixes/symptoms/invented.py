@@ -7,6 +7,7 @@ import grpc
 
 from jepsen.client import Client
 from jepsen.hunts.processes import PATIENCE_S, Processes, until_answered, watch_call
+from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb.rpc_pb2 import (
     Compare,
     LeaseTimeToLiveRequest,
@@ -15,7 +16,6 @@ from kvstore.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from kvstore.testing.launch.processes import wait_until
 from tests.bench.chaos.fixes import variants
 from tests.bench.chaos.fixes.symptoms.stage import NEVER_S, SHORT_LOG, Stage, error_of, shorten_log
 

@@ -4,10 +4,10 @@ import signal
 import time
 
 from jepsen.hunts.processes import PATIENCE_S, until_answered
+from kvstore.cluster.processes.launch import free_ports, wait_until
 from kvstore.pb.rpc_pb2 import LeaseGrantRequest, LeaseTimeToLiveRequest
 from kvstore.server.lease.checkpoints import CHECKPOINT_BATCH
-from kvstore.server.members.rules import HEALTH_INTERVAL_S
-from kvstore.testing.launch.processes import free_ports, wait_until
+from kvstore.server.membership.rules import HEALTH_INTERVAL_S
 from tests.bench.chaos.fixes import variants
 from tests.bench.chaos.fixes.symptoms.stage import NEVER_S, Stage, error_of, happens, starts
 

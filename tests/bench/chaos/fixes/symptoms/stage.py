@@ -10,8 +10,8 @@ import grpc
 
 from jepsen.client import DEFAULT_TIMEOUT, Client
 from jepsen.hunts.processes import PATIENCE_S, Processes
+from kvstore.cluster.processes.launch import MemberEnded, NotInTime, wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import MemberEnded, NotInTime, wait_until
 from tests.bench.chaos.fixes.registry import Plant
 from tests.bench.chaos.fixes.server import write_wrapper
 

@@ -1,7 +1,7 @@
 """Experiments for the bugs of a member's files."""
 
 from jepsen.hunts.processes import PATIENCE_S, until_answered
-from kvstore.testing.launch.processes import wait_until
+from kvstore.cluster.processes.launch import wait_until
 from tests.bench.chaos.fixes import variants
 from tests.bench.chaos.fixes.symptoms.stage import (
     NEVER_S,

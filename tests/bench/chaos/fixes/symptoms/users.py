@@ -5,8 +5,8 @@ from contextlib import suppress
 from functools import partial
 
 from jepsen.hunts.processes import PATIENCE_S, Processes
+from kvstore.cluster.processes.launch import MemberEnded, wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.testing.launch.processes import MemberEnded, wait_until
 from tests.bench.chaos.fixes.server import UNBROKEN
 from tests.bench.chaos.fixes.symptoms.stage import (
     SHORT_LOG,

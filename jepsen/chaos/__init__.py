@@ -1,1 +1,0 @@
-"""Chaos: run workloads on real processes with real clients, while faults hit the cluster."""

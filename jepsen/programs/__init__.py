@@ -1,6 +1,0 @@
-"""``kvstore chaos -- COMMAND``: test a user's program under faults.
-
-Start reading at `command`. A *trial* is one run of a `Plan`, and a *copy* is one process of the
-program. `injector` injects the faults from `schedule`, `incidents` runs the checks between them,
-and `outcome` gives the verdict. `control` reruns a trial without faults, and `shrink` with fewer.
-"""

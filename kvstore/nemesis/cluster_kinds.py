@@ -1,0 +1,254 @@
+"""The kinds of faults on members, links, calls and the store, and how their arguments are drawn."""
+
+import contextlib
+from collections.abc import Callable, Generator
+from functools import partial
+from typing import Any, Final
+
+from kvstore.cluster.faults import calls, links, member_faults, store
+from kvstore.cluster.faults.injection import FaultMissed, Injection
+from kvstore.cluster.faults.rollback import rollback as rollback_method
+from kvstore.cluster.proxies.rpcs.activity import Need
+from kvstore.cluster.recording.run import Reach
+from kvstore.nemesis.kind import Mix, Requires, Scene, Script, Wait, kind
+
+RATE: Final = 0.5
+"""Share of the calls that a fault hits. The other calls let the program make progress."""
+LINK_DELAY_S: Final = 0.1
+ATTEMPTS: Final = 10
+RETRY_S: Final = 0.1
+"""The pause between attempts of a fault that found nothing to hit: clients may be reconnecting."""
+ELECTION_S: Final = 5.0
+RECONNECT_S: Final = 3.0
+"""How long to wait for a client to reopen its watch."""
+_EVERY_MIX: Final = Mix.PROGRAM | Mix.SIMULATION | Mix.KUBERNETES
+_on_calls = partial(kind, Reach.CALLS, requires=Requires.PROXY)
+
+
+def _choose_member(scene: Scene) -> int:
+    """Choose the leader, or the member that the program uses, or else a follower."""
+    cluster = scene.cluster
+    role = scene.random.choice(["leader", "follower"])
+    leader = cluster.leader_now()
+    if not (active := [n for n in cluster.numbers if cluster.members[n].active]):
+        raise FaultMissed("no member runs")
+    used = [n for n in active if cluster.members[n].name == scene.activity.member]
+    others = used or [n for n in active if n != leader] or active
+    hits_leader = role == "leader" and not scene.is_idle
+    number = leader if hits_leader and leader is not None else others[0]
+    scene.targets.append(cluster.members[number].name)
+    return number
+
+
+def retrying[T](inject: Callable[[], T]) -> Generator[Wait, None, T]:
+    """Inject a fault as soon as it has something to hit. Raises FaultMissed."""
+    for _ in range(ATTEMPTS):
+        with contextlib.suppress(FaultMissed):
+            return inject()
+        yield Wait(RETRY_S)
+    return inject()
+
+
+def _await_leader(scene: Scene) -> Script:
+    yield Wait(ELECTION_S, lambda: scene.cluster.leader_now() is not None)
+
+
+def draw_seed(scene: Scene) -> int:
+    return scene.random.getrandbits(16)
+
+
+@kind(Reach.MEMBERS, method=member_faults.kill, ends_members=True)
+def kill(scene: Scene) -> Script:
+    """Kill the leader or a follower, then start it."""
+    yield scene.cluster.kill(_choose_member(scene))
+
+
+@kind(Reach.MEMBERS, method=member_faults.pause, mixes=_EVERY_MIX, idle_without=Need.CALL)
+def pause(scene: Scene) -> Script:
+    """Freeze the leader or a follower."""
+    yield scene.cluster.pause(_choose_member(scene))
+
+
+@kind(
+    Reach.MEMBERS,
+    method=member_faults.restart,
+    instant=True,
+    ends_members=True,
+    length=0,
+    weight=0.5,
+)
+def restart(scene: Scene) -> Script:
+    """Restart the leader or a follower."""
+    yield scene.cluster.restart(_choose_member(scene))
+
+
+@kind(
+    Reach.MEMBERS,
+    method=links.partition,
+    mixes=_EVERY_MIX,
+    requires=Requires.LINKS,
+    outlasts_leases=True,
+    repairs=True,
+)
+def partition(scene: Scene) -> Script:
+    """Cut the leader or a follower off from the other members."""
+    yield links.partition(scene.cluster, [_choose_member(scene)])
+
+
+@kind(Reach.MEMBERS, method=links.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5)
+def cut(scene: Scene) -> Script:
+    """Cut the link between the leader and a follower, in one direction only."""
+    cluster = scene.cluster
+    member = _choose_member(scene)
+    others = [number for number in cluster.numbers if number != member]
+    other = leader if (leader := cluster.leader_now()) in others else scene.random.choice(others)
+    assert other is not None
+    yield links.cut(cluster, *scene.random.sample([member, other], 2))
+
+
+@kind(
+    Reach.MEMBERS,
+    method=links.slow,
+    mixes=_EVERY_MIX,
+    requires=Requires.DELAYS,
+    idle_without=Need.CALL,
+    weight=0.5,
+)
+def slow(scene: Scene) -> Script:
+    """Delay the peer traffic of the leader or a follower by 0.1 to 0.2 s."""
+    yield links.slow(scene.cluster, _choose_member(scene), LINK_DELAY_S, LINK_DELAY_S)
+
+
+@_on_calls(method=calls.lose_answer, mixes=_EVERY_MIX, needs=Need.WRITE, weight=3)
+def lose_answer(scene: Scene) -> Script:
+    """Apply half of the writes, but answer them with a timeout or a broken connection."""
+    error = scene.random.choice(["timeout", "timeout", "reset"])
+    yield calls.lose_answer(scene.cluster, error=error, rate=RATE, seed=draw_seed(scene))
+
+
+@_on_calls(method=calls.fail, mixes=_EVERY_MIX, needs=Need.CALL)
+def fail(scene: Scene) -> Script:
+    """Answer half of the calls with one of etcd's temporary errors."""
+    error = scene.random.choice(["no-leader", "leader-changed", "timeout", "too-many-requests"])
+    yield calls.fail(scene.cluster, error, rate=RATE, seed=draw_seed(scene))
+
+
+@_on_calls(method=calls.delay, mixes=_EVERY_MIX, needs=Need.CALL)
+def delay(scene: Scene) -> Script:
+    """Delay half of the answers by 0.5 to 2 s."""
+    delay_s = scene.random.randint(5, 20) / 10
+    yield calls.delay(scene.cluster, delay_s, rate=RATE, seed=draw_seed(scene))
+
+
+# It lasts long, because a program cannot tell a short silence from an election.
+@_on_calls(
+    method=calls.silence_watch,
+    mixes=_EVERY_MIX,
+    needs=Need.WATCH,
+    idle_without=Need.EVENT,
+    length=5,
+)
+def silence_watch(scene: Scene) -> Script:
+    """Hold back the events of all open watches, for five times the usual fault duration."""
+    yield (yield from retrying(partial(calls.silence_watch, scene.cluster)))
+
+
+@_on_calls(
+    method=calls.compact_watch,
+    instant=True,
+    as_root=True,
+    discards="the earlier revisions of all keys, whatever the prefix",
+    mixes=_EVERY_MIX,
+    needs=Need.WATCH,
+    weight=2,
+    length=0.5,
+    after="cut-watch",
+    repairs=True,
+    closing=3,
+)
+def compact_watch(scene: Scene) -> Script:
+    """Hold back the events of all open watches, then compact those revisions."""
+    behind = calls.FallingBehind(scene.cluster, "")
+    yield (yield from retrying(behind.begin))
+    yield from _await_leader(scene)
+    scene.on_incident(lambda: True)
+    with contextlib.suppress(FaultMissed):  # the program has closed its watches
+        behind.compact()
+
+
+@_on_calls(method=calls.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
+def cut_watch(scene: Scene) -> Script:
+    """Hold back events, then cut all watch streams. Cut them again as soon as they reopen."""
+    delay_s = scene.random.randint(7, 15) / 10
+    inject = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
+    injection = yield from retrying(inject)
+    scene.on_incident(lambda: injection.hits)
+    yield injection
+    yield Wait(delay_s + RECONNECT_S, lambda: not injection.active)
+
+
+@kind(
+    Reach.LEASES,
+    method=store.expire_lease,
+    instant=True,
+    as_root=True,
+    discards="the chosen leases with all their keys, or every lease if you choose none",
+    misleads=("lease", "lock", "expiry", "keepalive", "metadata", "requests"),
+    needs=Need.LEASE,
+    length=0,
+    repairs=True,
+    closing=1,
+)
+def expire_lease(scene: Scene) -> Script:
+    """Expire all leases."""
+    yield from _await_leader(scene)
+    scene.on_incident(lambda: True)
+    yield (yield from retrying(partial(store.expire_lease, scene.cluster)))
+
+
+@_on_calls(method=calls.fail_release, needs=Need.RELEASE, closing=5)
+def fail_release(scene: Scene) -> Script:
+    """Reject all requests that release a lock or another leased key."""
+    error = scene.random.choice(["no-leader", "leader-changed", "timeout"])
+    injection = calls.fail_release(scene.cluster, error=error)
+    scene.on_incident(lambda: injection.hits)
+    yield injection
+
+
+@_on_calls(method=calls.expire_tokens, instant=True, needs=Need.LOGIN, length=0, closing=2)
+def expire_tokens(scene: Scene) -> Script:
+    """Expire all auth tokens."""
+    scene.on_incident(lambda: True)
+    yield (yield from retrying(partial(calls.expire_tokens, scene.cluster)))
+
+
+@kind(Reach.ALARM, method=store.nospace, as_root=True, felt_with=Need.WRITE, weight=0.5)
+def nospace(scene: Scene) -> Script:
+    """Raise the NOSPACE alarm, then disarm it."""
+    yield from _await_leader(scene)
+    yield store.nospace(scene.cluster)
+
+
+@kind(
+    Reach.DATA,
+    method=rollback_method,
+    instant=True,
+    discards="all writes since the snapshot was saved",
+    ends_members=True,
+    mixes=Mix.NONE,
+)
+def rollback(scene: Scene) -> Script:
+    """Take a snapshot, and restore it at the end of the fault. Writes in between are lost."""
+    return roll_back(scene, scene.cluster.rollback)
+
+
+def roll_back(scene: Scene, restore: Callable[[Any], Injection]) -> Script:
+    """The script of rollback, with `restore` as the function that restores the snapshot."""
+    cluster = scene.cluster
+    hits = 0
+    snapshot = cluster.snapshot()
+    if any(fault.name == "nospace" for fault in cluster.faults):
+        raise FaultMissed("the snapshot would bring back an alarm that nothing disarms")
+    scene.targets += [cluster.members[number].name for number in cluster.numbers]
+    yield Injection("rollback", scene.targets, "", "member", lambda: hits, None, None)
+    hits = restore(snapshot).hits

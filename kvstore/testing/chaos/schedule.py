@@ -1,0 +1,125 @@
+"""The faults of a run, one at a time, as a function of its seed.
+
+Each step has its own random numbers, so it stays the same when `--steps` leaves others out.
+"""
+
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from random import Random
+from typing import Final, NamedTuple
+
+from kvstore.nemesis import kubernetes_kinds
+from kvstore.nemesis.faults import FOR_CONTROLLERS, FOR_PROGRAMS, IN_FRONT, Fault
+from kvstore.nemesis.faults.catalogue import kind_of
+from kvstore.nemesis.kind import Kind
+from kvstore.nemesis.steps import Step
+
+Catalogue = Mapping[str, type[Fault]]
+AIMED_EVERY: Final = 3
+"""How many ordinary faults come between two repeats of a fault that is aimed at a call site."""
+EARLY: Final = 0.25
+"""The early fraction of each round, into which faults on calls, watches and leases are shuffled."""
+FIRST: Final = (
+    "cut-watch",
+    "compact-watch",
+    "fail-release",
+    "expire-lease",
+    "lose-answer",
+    "fail-reload",
+    "expire-lease+fail",
+    "expire-tokens",
+    "fail",
+    "cut-watch+fail",
+    "expire-tokens+fail",
+    "kill",
+)
+"""The default faults that find the most bugs, which run first. Of the member faults, only `kill`
+often finds one. `cut-watch` precedes `compact-watch`, which can end a watch permanently."""
+
+
+class Timed(NamedTuple):
+    """A scheduled fault, with the pause before it and its base duration `usual_s`."""
+
+    number: int
+    name: str
+    pause_s: float
+    usual_s: float
+
+    @property
+    def step(self) -> Step:
+        return Step(self.number, self.name)
+
+
+def steps(
+    seed: int,
+    names: Sequence[str],
+    fault_s: float,
+    pause_s: float,
+    catalogue: Catalogue = FOR_PROGRAMS,
+    first: Sequence[str] = (),
+) -> Iterator[Timed]:
+    """Yield steps without end, numbered from 1.
+
+    Each round has every fault once, but aimed faults more often, since each tries one call site.
+    Faults in `first` and on kube-apiserver's requests come first. Those on calls, watches and
+    leases tend to follow, since the rest often leave a program untouched.
+    """
+    random = Random(seed)
+    numbers = itertools.count(1)
+    aimed = [kind.name for kind in _kinds(names, catalogue) if kind.aimed]
+    others = [name for name in names if name not in aimed]
+    while names:
+        order = sorted(others, key=lambda n: random.uniform(0, EARLY if catalogue[n].needs else 1))
+        if catalogue is FOR_CONTROLLERS:
+            order.sort(key=lambda name: name not in IN_FRONT)
+        order.sort(key=lambda name: first.index(name) if name in first else len(first))
+        for kind in _kinds(others, catalogue):
+            if kind.after in order[(at := order.index(kind.name)) :]:
+                order.remove(kind.after)
+                order.insert(at, kind.after)
+        for start in range(0, len(order) or 1, AIMED_EVERY):
+            for name in (
+                *order[start : start + 1],
+                *aimed,
+                *order[start + 1 : start + AIMED_EVERY],
+            ):
+                pause, seconds = (random.uniform(0.75, 1.25) * mean for mean in (pause_s, fault_s))
+                yield Timed(next(numbers), name, pause, seconds)
+
+
+def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
+    """Return the wanted steps. Each one's name overrides the fault that the seed drew."""
+    names = dict(wanted)
+    first = itertools.islice(all_steps, max(names, default=0))
+    return [s._replace(name=names[s.number]) for s in first if s.number in names]
+
+
+def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[Kind]:
+    """Return the faults that are repeated at the end, ordered so that none undoes another.
+
+    Their damage can be permanent, but a check sees that only if no later fault repairs it.
+    """
+    kinds = _kinds(names, catalogue)
+    last = sorted((kind for kind in kinds if kind.closing), key=lambda kind: kind.closing)
+    if catalogue is FOR_CONTROLLERS:
+        # Any other fault can make a controller relist or restart, which would repair the damage.
+        return (
+            [kind for kind in last if kind.name in kubernetes_kinds.KINDS]
+            if len(set(names)) > 1
+            else []
+        )
+    return last if any(kind.repairs for kind in kinds) and len(kinds) > 1 else []
+
+
+def closing_start(names: Sequence[str], catalogue: Catalogue) -> int:
+    """Return the index of the first closing fault in a controller's steps, or their length."""
+    start = len(names)
+    for kind in reversed(closing(names, catalogue) if catalogue is FOR_CONTROLLERS else []):
+        if start > 1 and names[start - 1] == kind.name:
+            start -= 1
+    return start
+
+
+def _kinds(names: Iterable[str], catalogue: Catalogue) -> list[Kind]:
+    """Return the `Kind` of each fault, skipping the server-testing faults, which have none."""
+    return [kind for name in names if (kind := kind_of(catalogue[name]))]

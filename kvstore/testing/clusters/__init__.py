@@ -1,1 +1,0 @@
-"""`Cluster`, which runs real members, and the faults that act on their processes."""
