@@ -31,11 +31,12 @@ from jepsen.workloads.users import Users
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.cluster.processes.scratch import scratch_directory
+from kvstore.cluster.processes.server_version import is_kvstore
 from kvstore.cluster.recording.records import Sample, Validity
 from kvstore.nemesis import interrupts, tuning
 from kvstore.nemesis.driver import Nemesis, NotStarted, Timed, start_cluster
 from kvstore.nemesis.faults import ALL_FAULTS, FAMILIES, FAULTS, RACES, Fault
-from kvstore.nemesis.faults.base import all_running, runs_kvstore
+from kvstore.nemesis.faults.base import all_running
 from kvstore.nemesis.faults.processes import KillOne
 from kvstore.nemesis.progress import LinesOnly, Progress
 from kvstore.nemesis.sampling import sample_forever
@@ -212,7 +213,7 @@ class _Run:
         self.postponed: Requests | None = None
         """In a run without episodes, the workload whose mixed transactions wait for the end."""
         for workload in self.workloads:
-            workload.is_kvstore = runs_kvstore(cluster)
+            workload.is_kvstore = is_kvstore(cluster.program)
             if isinstance(workload, Requests) and {*plan.workloads} - {workload.name, Users.name}:
                 # A write that also reads at a revision makes etcd's members differ within seconds
                 # (issue 18667), and every other check would then fail. Episodes send those.

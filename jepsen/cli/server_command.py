@@ -16,7 +16,8 @@ from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import circumstances, glossary, headline, html, terminal
 from jepsen.runner import HISTORY, Plan, Result, run
 from jepsen.verdict import Finding, Verdict
-from kvstore.cli.chaos.invocation import REPORT, Invocation, UsageError, ask, facts
+from kvstore.cli.chaos.invocation import REPORT, Invocation, UsageError, facts
+from kvstore.cluster.processes.server_version import ask
 from kvstore.cluster.proxies.links import unshare
 from kvstore.cluster.recording.records import Fault, Validity
 from kvstore.nemesis import interrupts, tuning

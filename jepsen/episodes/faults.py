@@ -15,8 +15,9 @@ from jepsen.episodes import outcomes, transport
 from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.session import Session
 from kvstore.cluster.members import membership, probes
+from kvstore.cluster.processes.server_version import is_kvstore
 from kvstore.nemesis.faults import changes, lagging
-from kvstore.nemesis.faults.base import EXIT_S, RECOVERY_S, Done, runs_kvstore, starter
+from kvstore.nemesis.faults.base import EXIT_S, RECOVERY_S, Done, starter
 from kvstore.nemesis.faults.processes import GRACEFUL
 from kvstore.pb import rpc_pb2
 
@@ -285,7 +286,7 @@ def force_new_cluster(session: Session, victim: int, random: Random) -> Iterator
     with contextlib.ExitStack() as stack:
         stack.callback(partial(setattr, cluster, "flags", cluster.flags))
         cluster.flags += ("--force-new-cluster",)
-        if runs_kvstore(cluster):  # the model has the revisions of etcd, which keeps the history
+        if is_kvstore(cluster.program):  # the model keeps the history, as etcd does
             cluster.flags += ("--bump-revision=0",)
         _start(session)
 

@@ -26,8 +26,9 @@ from kvstore.cluster.credentials.rpc_errors import STALE_TOKEN
 from kvstore.cluster.credentials.security import ROOT
 from kvstore.cluster.members import probes
 from kvstore.cluster.processes.launch import POLL_S
+from kvstore.cluster.processes.server_version import is_kvstore
 from kvstore.nemesis import tuning
-from kvstore.nemesis.faults.base import RECOVERY_S, runs_kvstore
+from kvstore.nemesis.faults.base import RECOVERY_S
 from kvstore.pb import rpc_pb2
 
 ATTEMPTS: Final = 3
@@ -326,7 +327,7 @@ class Session:
     def _is_excused(self, rpc: str, status: Status) -> bool:
         """Return whether an error tells nothing about the server, and had no effect."""
         is_missing = rpc == "KV/RangeStream" and status.code is Code.UNIMPLEMENTED
-        if is_missing and not runs_kvstore(self.cluster) and not self.tally.served[rpc]:
+        if is_missing and not is_kvstore(self.cluster.program) and not self.tally.served[rpc]:
             self.has_range_stream = False  # it is new in etcd 3.7
             return True
         if rpc.startswith("Auth/") and status == errors.CORRUPT:  # only kvstore refuses these

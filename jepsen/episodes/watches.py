@@ -22,7 +22,7 @@ from jepsen.rounds.client import PROGRESS
 from kvstore.api import errors
 from kvstore.api.errors import Status
 from kvstore.cluster.credentials.security import ROOT
-from kvstore.nemesis.faults.base import runs_kvstore
+from kvstore.cluster.processes.server_version import is_kvstore
 from kvstore.pb.kv_pb2 import Event
 from kvstore.pb.rpc_pb2 import WatchCreateRequest, WatchRequest
 
@@ -117,7 +117,7 @@ class Watches:
         self._is_logged_in = bool(caller) and session.state.auth.enabled
         self._has_needed_login = False
         """Whether authentication has been on without a login, for which the stream may end."""
-        if runs_kvstore(session.cluster):  # etcd checks only new watches
+        if is_kvstore(session.cluster.program):  # etcd checks only new watches
             session.on_auth_call.append(self._note_rights)
 
     def create(self, **fields: Any) -> str:
@@ -326,7 +326,7 @@ class Watches:
             problem = f"before its last event, at revision {watch.complete_revision}"
         elif revision > self._session.state.store.revision:
             problem = "which does not exist"
-        elif runs_kvstore(self._session.cluster):  # etcd repeats one header throughout a backlog
+        elif is_kvstore(self._session.cluster.program):  # etcd repeats a header in a backlog
             if watch.misses_event_up_to(revision):
                 problem = f"without {_name(watch.expected[0])}"
             elif revision <= watch.last_header_revision:

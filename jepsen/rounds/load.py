@@ -21,11 +21,10 @@ from jepsen.rounds.repeats import REPEATABLE, repeat
 from jepsen.rounds.throttle import Throttle
 from jepsen.verdict import Verdict
 from jepsen.workloads import Workload
-from kvstore.cli.chaos.invocation import ask
 from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.processes.server_version import ask, is_kvstore
 from kvstore.cluster.recording.records import Validity
 from kvstore.nemesis import tuning
-from kvstore.nemesis.faults.base import runs_kvstore
 
 FINISH_S: Final = 1.0
 """How long to wait for pending operations at the end. Slower ones get an unknown outcome."""
@@ -110,7 +109,7 @@ class Load:
     async def _begin_log(self) -> None:
         """Tell the log what this server may refuse, and record the calls of faults too."""
         cluster = self._cluster
-        if not runs_kvstore(cluster):
+        if not is_kvstore(cluster.program):
             version = await asyncio.to_thread(ask, cluster.program, "--version")
             self._log.absent = absent_rpcs(version)
         for flag, texts in LIMITS.items():

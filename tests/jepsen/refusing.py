@@ -31,8 +31,7 @@ class Refusal:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        # The word "kvstore" makes a run apply the rules that only kvstore must keep.
-        self.program = (sys.executable, "-P", __file__, str(path), "kvstore", "server")
+        self.program = (sys.executable, "-P", __file__, str(path), "server")
 
     def begin(self, rpc: str, status: Status) -> None:
         """Refuse an RPC, such as ``KV/Put``. Streams that are already open go on."""
@@ -83,4 +82,4 @@ def _serve(control: Path, arguments: list[str]) -> int:
 
 
 if __name__ == "__main__":
-    sys.exit(_serve(Path(sys.argv[1]), sys.argv[3:]))
+    sys.exit(_serve(Path(sys.argv[1]), sys.argv[2:]))

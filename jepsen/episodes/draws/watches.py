@@ -5,14 +5,14 @@ from typing import Final
 from jepsen.episodes.draws.base import Draws, Fields, RequestKind
 from jepsen.episodes.session import UNKNOWN_TOKEN
 from jepsen.episodes.watches import Watches
-from kvstore.nemesis.faults.base import runs_kvstore
+from kvstore.cluster.processes.server_version import is_kvstore
 
 
 def _fields(draws: Draws) -> Fields:
     newest = draws.state.store.revision
     starts = [0] * 8 + [draws.revision()] * 8 + [newest + 2, newest + 5, newest + 1000]
     # Older releases of etcd accept a negative revision, and no document forbids that.
-    starts.append(-1 if runs_kvstore(draws.session.cluster) else 0)
+    starts.append(-1 if is_kvstore(draws.session.cluster.program) else 0)
     fields = draws.interval() if draws.chance(0.95) else {"range_end": draws.pick((b"", b"\0"))}
     return fields | {
         "start_revision": draws.pick(starts),

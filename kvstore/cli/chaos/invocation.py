@@ -4,7 +4,6 @@ import argparse
 import os
 import platform
 import shlex
-import subprocess
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Final
 
 from kvstore.api.version import own_version
 from kvstore.cli.parser import Parser
-from kvstore.cluster.processes.environment import child_environment
+from kvstore.cluster.processes.server_version import ask
 
 REPORT: Final = "report.html"
 
@@ -80,21 +79,3 @@ def facts(seed: int, size: int, server: Sequence[str], flags: Sequence[str]) -> 
 def _version(program: Sequence[str]) -> str:
     """Return the first lines that the program prints for ``--version``."""
     return "; ".join(ask(program, "--version").split("\n")[:2]).rstrip("; ") or "unknown"
-
-
-def ask(program: Sequence[str], option: str) -> str:
-    """Return what a server prints for an option such as ``--help``; "" if it does not answer."""
-    try:
-        completed = subprocess.run(
-            [*program, option],
-            env=child_environment(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=30,
-            check=False,
-        )
-    except OSError, subprocess.TimeoutExpired:
-        return ""
-    return completed.stdout + completed.stderr

@@ -215,11 +215,6 @@ def starter(
     return partial(call.future, timeout=timeout_s, metadata=cluster._admin.metadata(number))
 
 
-def runs_kvstore(cluster: Cluster) -> bool:
-    """Return whether the members run this package, or a mutant of it."""
-    return "kvstore" in cluster.program or "jepsen.mutants" in cluster.program
-
-
 def all_running(cluster: Cluster) -> bool:
     return all(cluster.members[number].running for number in cluster.numbers)
 

@@ -23,13 +23,13 @@ import grpc
 
 from jepsen.verdict import Finding
 from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.processes.server_version import is_kvstore
 from kvstore.nemesis.faults.base import (
     SERVED,
     Done,
     Excuse,
     Fault,
     fewer_than_three,
-    runs_kvstore,
 )
 from kvstore.nemesis.faults.processes import Kill
 from kvstore.nemesis.faults.torn_log import tear
@@ -50,7 +50,7 @@ class TornLog(Kill):
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
-        return "" if runs_kvstore(cluster) else "it knows the log files of kvstore only"
+        return "" if is_kvstore(cluster.program) else "it knows the log files of kvstore only"
 
     def victims(self) -> list[int]:
         return [self.random.choice(self.up())]
@@ -74,7 +74,7 @@ class DamagedBackend(Fault):
 
     @classmethod
     def available(cls, cluster: Cluster) -> str:
-        if not runs_kvstore(cluster):
+        if not is_kvstore(cluster.program):
             return "the files of other servers have no checksums to detect it by"
         return fewer_than_three(cluster)
 

@@ -26,7 +26,7 @@ from random import Random
 from jepsen import document
 from jepsen.commands import end
 from jepsen.mutants.registry import mutants
-from kvstore.cli.chaos.invocation import ask
+from kvstore.cluster.processes.server_version import ask
 from tests.bench.chaos import ledger
 from tests.bench.chaos.bugs import attribute, revealable_mutants
 

@@ -13,7 +13,7 @@ from raft import MessageKind, raft
 
 def program(bug):
     """Return the command of a member with one of the bugs below."""
-    return (sys.executable, "-P", __file__, bug.__name__, "kvstore", "server")
+    return (sys.executable, "-P", __file__, bug.__name__, "server")
 
 
 def revision_goes_back(patches):
@@ -82,4 +82,4 @@ def later_slices_see_writes(patches):
 
 if __name__ == "__main__":
     globals()[sys.argv[1]](Patches())
-    sys.exit(main(sys.argv[3:]))
+    sys.exit(main(sys.argv[2:]))

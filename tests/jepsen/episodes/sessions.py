@@ -6,8 +6,8 @@ import threading
 
 from jepsen.episodes.session import Session, Tally
 from jepsen.model.state import Limits
-from kvstore.cli.chaos.invocation import ask
 from kvstore.cluster.processes.launch import PROGRAM
+from kvstore.cluster.processes.server_version import ask
 from kvstore.nemesis import tuning
 from kvstore.nemesis.driver import start_cluster
 

@@ -14,9 +14,9 @@ from pathlib import Path
 from typing import Final
 
 from jepsen.runner import Plan, Result, run
-from kvstore.cli.chaos.invocation import ask
 from kvstore.cli.main import GC_OBJECTS
 from kvstore.cluster.processes.launch import PROGRAM
+from kvstore.cluster.processes.server_version import ask
 from kvstore.nemesis import tuning
 from kvstore.nemesis.faults import FAULTS
 
