@@ -145,12 +145,10 @@ class Session:
         # A simple token names a log index, for which etcd would wait on the new cluster.
         self._tokens.clear()
         self.ended_tokens.clear()
-        self.cluster._admin.forget_token()
+        self.cluster.admin.forget_token()
         self.after_fault()
         request = rpc_pb2.MemberListRequest(linearizable=True)
-        listed = self.cluster._admin.call(
-            self.present[0], "Cluster/MemberList", request, RECOVERY_S
-        )
+        listed = self.cluster.admin.call(self.present[0], "Cluster/MemberList", request, RECOVERY_S)
         self.state.members = {member.ID: member for member in listed.members}
         for number in self.cluster.numbers:  # a member publishes these after its start (CLU-16)
             self.expect_member(number, self.id_of(number))

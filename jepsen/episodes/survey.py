@@ -86,7 +86,7 @@ def _is_listed(session: Session, lease: int) -> bool:
     request = rpc_pb2.LeaseLeasesRequest()
     session.catch_up(member)
     try:
-        listed = session.cluster._admin.call(member, "Lease/LeaseLeases", request)
+        listed = session.cluster.admin.call(member, "Lease/LeaseLeases", request)
     except grpc.RpcError:
         return True
     return any(lease == status.ID for status in listed.leases)

@@ -31,7 +31,7 @@ def repeat(cluster: Cluster, rpc: str) -> None:
 
 def _call(rpc: str, cluster: Cluster, **fields: Any) -> Any:
     number = cluster.numbers[0] if rpc == _STATUS else cluster.leader()  # `leader` calls Status
-    return cluster._admin.call(number, rpc, find_rpc(rpc).request(**fields), _TIMEOUT_S)
+    return cluster.admin.call(number, rpc, find_rpc(rpc).request(**fields), _TIMEOUT_S)
 
 
 def _compact(cluster: Cluster) -> None:
@@ -60,7 +60,7 @@ def _add_and_remove(cluster: Cluster) -> None:
 
 
 def _snapshot(cluster: Cluster) -> None:
-    cluster._admin.metadata(cluster.leader())  # a stream cannot log in after a refusal
+    cluster.admin.metadata(cluster.leader())  # a stream cannot log in after a refusal
     for _ in _call("Maintenance/Snapshot", cluster):
         pass
 

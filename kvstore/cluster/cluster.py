@@ -18,6 +18,7 @@ The trade-off: every peer message passes through one more process, which costs t
 import contextlib
 import re
 import signal
+import tempfile
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from pathlib import Path
@@ -27,35 +28,24 @@ from typing import Any, Final, Literal, Self
 import grpc
 
 from kvstore.client import AsyncClient, Client, open_channel
+from kvstore.cluster.base import BaseCluster, require_leader
 from kvstore.cluster.credentials.admin import Admin
 from kvstore.cluster.credentials.security import ROOT, User, parse_users
-from kvstore.cluster.faults.calls import (
-    compact_watch,
-    cut_watch,
-    delay,
-    expire_tokens,
-    fail,
-    fail_release,
-    lose_answer,
-    silence_watch,
-)
-from kvstore.cluster.faults.injection import Injection, Injections, Target
-from kvstore.cluster.faults.lag import lag
-from kvstore.cluster.faults.links import LinkFaults, cut, partition, slow
-from kvstore.cluster.faults.member_faults import heal, kill, kill_together, pause, restart
-from kvstore.cluster.faults.rollback import replace_data, rollback, snapshot
-from kvstore.cluster.faults.store import expire_lease, nospace
-from kvstore.cluster.faults.targets import followers, require_members, resolve
+from kvstore.cluster.faults import lagging, restoring, signals
+from kvstore.cluster.faults.injection import FaultMissed, Injection, Injections, Target
+from kvstore.cluster.faults.links import LinkFaults
+from kvstore.cluster.faults.signals import kill_together
 from kvstore.cluster.members import membership, probes
 from kvstore.cluster.members.clients import Clients
 from kvstore.cluster.members.journal import Journal
 from kvstore.cluster.members.layout import Layout
-from kvstore.cluster.members.probes import PROBE_TIMEOUT_S
-from kvstore.cluster.processes.launch import PROGRAM, START_S, STOP_S, Member, NotInTime
+from kvstore.cluster.processes.launch import PROGRAM, START_S, STOP_S, Member, NotInTime, wait_until
 from kvstore.cluster.processes.no_proxy import OWN_EXEMPTIONS
+from kvstore.cluster.processes.scratch import scratch_directory
 from kvstore.cluster.proxies.links.namespaces import Namespaces
 from kvstore.cluster.proxies.links.proxy import Links
 from kvstore.cluster.proxies.rpcs.own_user import OwnUser
+from kvstore.cluster.proxies.rpcs.proxy import CallProxy
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.readiness import NO_PEERS_VARIABLE
 from kvstore.system import needs_posix, silence_grpc_forks
@@ -65,7 +55,7 @@ silence_grpc_forks()
 _SETS_PEER_URLS: Final = re.compile("peer.urls|config.file", re.IGNORECASE)
 
 
-class Cluster:
+class Cluster(BaseCluster):
     """A cluster of real processes. Leaving its ``with`` block kills them, but keeps their data.
 
     A `Target` selects a member by number (from 0), by name (such as "m0") or by role ("leader" or
@@ -84,6 +74,9 @@ class Cluster:
             that change the membership.
     """
 
+    members: list[Member]
+    calls: CallProxy | None
+    links: Links | Namespaces | None
     _new_layout: Callable[..., Layout] = Layout
     _disposable = False
     """Whether the data is temporary, so that members may skip fsync."""
@@ -146,7 +139,7 @@ class Cluster:
         self.root_password = parsed[ROOT].password if parsed else ""
         self._interceptor_for: Callable[[str], Any] | None = None
         """Returns a gRPC interceptor for the `channel` to the member of this name."""
-        self._admin = Admin(self, parsed, partial(probes.send_by_grpc, self))
+        self.admin = Admin(self, parsed, partial(probes.send_by_grpc, self))
         self._layout = layout = self._new_layout(
             directory,
             links,
@@ -169,13 +162,11 @@ class Cluster:
             self._close_proxies()
             raise
         self._journal = Journal(self.members)
-        self._injections = Injections(self.members, self._journal.record)
-        self._link_faults = LinkFaults(self)
+        self.injections = Injections(self.members, self._journal.record)
+        self.link_faults = LinkFaults(lambda: self.links, self.injections)
 
     def _member(self, number: int) -> Member:
         return self._layout.member(number, self.flags)
-
-    _require = require_members
 
     def _begin(self, operation: str, *numbers: int) -> None:
         """Check the members of an operation, and record it for `report`."""
@@ -232,7 +223,7 @@ class Cluster:
             *member.place.inside,
             *program,
             *self._layout.flags(member, [self.members[i] for i in self.numbers]),
-            *(["--bcrypt-cost=4"] if self._admin.users else []),  # the minimum, for speed
+            *(["--bcrypt-cost=4"] if self.admin.users else []),  # the minimum, for speed
             *(["--unsafe-no-fsync"] if skips_syncs else []),
             *self.flags,
         ]
@@ -364,36 +355,177 @@ class Cluster:
         membership.add(self, number, learner, timeout_s)
         self.start(number, timeout_s=timeout_s)
 
-    # Faults. Each returns an `Injection`, which counts what it hit and heals it.
+    # Faults on members. Each returns an `Injection`, which counts what it hit and heals it.
 
-    kill = kill
-    restart = restart
-    pause = pause
-    lag = lag
-    partition = partition
-    cut = cut
-    slow = slow
-    lose_answer = lose_answer
-    fail = fail
-    delay = delay
-    silence_watch = silence_watch
-    compact_watch = compact_watch
-    cut_watch = cut_watch
-    fail_release = fail_release
-    expire_tokens = expire_tokens
-    expire_lease = expire_lease
-    nospace = nospace
-    rollback = rollback
+    def kill(self, *numbers: Target) -> Injection:
+        """Kill members with SIGKILL. Healing starts them again.
 
-    heal = heal
-    resolve = resolve
-    snapshot = snapshot
-    _replace_data = replace_data
+        Args:
+            numbers: one or more members.
 
-    @property
-    def faults(self) -> list[Injection]:
-        """The active faults, oldest first."""
-        return self._injections.active()
+        Without arguments, the method kills all members. It returns once the processes have ended.
+        Raises FaultMissed if the cluster's `program` is a wrapper script, and the server that the
+        script started survives the kill.
+        """
+        chosen = list(dict.fromkeys(self.resolve(*numbers) or range(len(self.members))))
+        killed = {i: self.members[i].process for i in chosen if self.members[i].running}
+
+        def down() -> list[int]:
+            return [i for i in self.numbers if i in killed and self.members[i].process is killed[i]]
+
+        injection = self.injections.add(
+            "kill",
+            list(killed) or chosen,
+            unit="member",
+            hits=lambda: len(killed),
+            undo=lambda: start_again(self, down()),
+            lasts=lambda: bool(down()),
+        )
+        kill_together([self.members[number] for number in chosen])
+        for number in killed:
+            self._require_silence(number, "SIGKILL")
+        return injection
+
+    def restart(self, *numbers: Target) -> Injection:
+        """Stop members with SIGTERM, and start them again. Members that are down are just started.
+
+        Args:
+            numbers: one or more members.
+
+        Without arguments, the method restarts all members. It waits until the restarted members
+        serve requests. If a link fault is active, or another member is down or paused, the method
+        waits only until the restarted members' ports are open. Raises NotInTime if the wait times
+        out, and MemberEnded if a member exits after its restart.
+        """
+        chosen = list(dict.fromkeys(self.resolve(*numbers) or self.numbers))
+        injection = self.injections.add("restart", chosen, unit="member", hits=lambda: len(chosen))
+        for number in chosen:
+            if self.members[number].running:
+                if not self.members[number].active:
+                    self.resume(number)
+                self.stop(number)
+                self._require_silence(number, "SIGTERM")
+        start_again(self, chosen)
+        return injection
+
+    def pause(self, number: Target) -> Injection:
+        """Freeze a member with SIGSTOP: it keeps its sockets but answers nothing.
+
+        Args:
+            number: the member.
+
+        Raises RuntimeError if the member is down. Raises FaultMissed if the cluster's `program` is
+        a wrapper script, and the server that the script started keeps responding.
+        """
+        [chosen] = self.resolve(number)
+        member = self.members[chosen]
+        process = member.process
+
+        def paused() -> bool:
+            return member.process is process and member.running and not member.active
+
+        def resume() -> None:
+            if paused():
+                member.signal(signal.SIGCONT)
+
+        # An earlier pause that `resume` ended must not count as active again.
+        self.injections.heal(lambda each: each.name == "pause" and not each.active)
+        member.signal(signal.SIGSTOP)
+        try:
+            self._require_silence(chosen, "SIGSTOP")
+        except FaultMissed:
+            resume()
+            raise
+        return self.injections.add(
+            "pause", [chosen], unit="member", hits=lambda: 1, undo=resume, lasts=paused
+        )
+
+    def lag(self, number: Target) -> Injection:
+        """Kill a member, and fill the log until it needs a snapshot. Healing starts it again.
+
+        The entries delete the empty range ``filler..filler``, so they change neither keys nor the
+        revision. By default, it takes about 15,000 of them, and several seconds. The fault gives up
+        after two minutes.
+
+        Args:
+            number: the member.
+
+        Raises FaultMissed if the other members are not a majority, or are not this cluster's own
+        processes of kvstore.
+        """
+        [victim] = self.resolve(number)
+        name = self.members[victim].name
+        if not self.members[victim].running:
+            raise FaultMissed(f"lag kills {name} itself, and it is down already: heal first")
+        leader = require_leader(self)
+        listed = self.admin.call(leader, "Cluster/MemberList", rpc_pb2.MemberListRequest()).members
+        if len(listed) > len(self.numbers):  # one of them might keep the entries, and then lead
+            raise FaultMissed("lag does not work on a cluster that other members have joined")
+        others = {leader, *self.followers()} - {victim}
+        if 2 * len(others) <= len(self.numbers):
+            raise FaultMissed(f"lag needs a majority of members besides {name}")
+        lagging.log_index(
+            self, min(others), "first"
+        )  # fail before the kill if the metric is missing
+        injection = self.kill(victim)
+        injection.detail = "until it needs a snapshot"
+        try:
+            lagging.outrun(self, others, partial(require_leader, self))
+        except BaseException:
+            injection.heal()
+            raise
+        return injection
+
+    def snapshot(self) -> Path:
+        """Save a snapshot in the cluster's directory, for `rollback`; return its path."""
+        endpoint = self.members[self.leader()].own_endpoint  # bypasses proxies and their faults
+        with (
+            self.client(endpoints=[endpoint]) as client,
+            tempfile.NamedTemporaryFile(
+                prefix="snapshot-", suffix=".db", dir=self.directory, delete=False
+            ) as file,
+        ):
+            for part in client.snapshot():
+                file.write(part.blob)
+        return Path(file.name)
+
+    def rollback(self, snapshot: Path) -> Injection:
+        """Restart all members from an older snapshot: later writes are lost and revisions go back.
+
+        The members' previous data moves to a backup directory. With real etcd, etcdutl must be next
+        to the etcd binary or on PATH.
+
+        Args:
+            snapshot: a file from `snapshot()`, `kvstore snapshot save` or `etcdctl snapshot save`.
+
+        Raises ValueError, and changes nothing, if the snapshot cannot be restored.
+        """
+        return restore(self, snapshot, ())
+
+    def heal(self, *, members: bool = False) -> None:
+        """End all faults. Killed and paused members come back only with ``members=True``."""
+        self._begin("heal")
+        self.injections.heal(lambda fault: fault.name not in ("kill", "pause", "nospace"))
+        if self.links is not None:
+            self.links.heal()  # a test may have changed the links directly
+        if members:
+            for number in self.numbers:
+                if self.members[number].running:  # it may have been paused from outside
+                    self.resume(number)
+            start_again(self, [i for i in self.numbers if not self.members[i].running])
+        # Last, because disarming the alarm needs a majority.
+        self.injections.heal(lambda fault: fault.name == "nospace" or not fault.active)
+
+    def _replace_data(self, members: Sequence[Member], restored: Path) -> Path:
+        """Kill the members, and replace the data of all or of none. Return the backup directory."""
+        kill_together(members)
+        for number in self.numbers:
+            self._require_silence(number, "SIGKILL")
+        return restoring.swap_data(members, restored, self.directory)
+
+    def _require_silence(self, number: int, after: str) -> None:
+        if (self.members[number].program or self.program) != PROGRAM:
+            signals.require_silence(self, number, after)
 
     @contextlib.contextmanager
     def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:
@@ -405,11 +537,6 @@ class Cluster:
             self.heal()
 
     # Status.
-
-    def status(self, number: Target, timeout_s: float = PROBE_TIMEOUT_S) -> Any:
-        """Return a member's StatusResponse. Raises grpc.RpcError if the request fails."""
-        [number] = self.resolve(number)
-        return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
 
     def leader(self, timeout_s: float = START_S) -> int:
         """Wait until a majority agrees on a leader, and return the leader's number.
@@ -424,13 +551,6 @@ class Cluster:
             return probes.find_leader(self, 0)
         except NotInTime:
             return None
-
-    def followers(self) -> list[int]:
-        """Wait for a leader, and return the numbers of the other members.
-
-        Members that are down, paused or cut off from the leader are left out.
-        """
-        return followers(self)
 
     def wait_ready(self, *numbers: Target, timeout_s: float = START_S) -> None:
         """Wait until members (by default all running ones) answer a linearizable read.
@@ -448,8 +568,8 @@ class Cluster:
         chosen = self.resolve(*numbers) or [i for i in self.numbers if self.members[i].running]
         for number in chosen:
             probes.wait_until_serving(self, number, timeout_s)
-        if self._admin.users_pending and chosen:
-            self._admin.add_users(chosen[0], timeout_s)
+        if self.admin.users_pending and chosen:
+            self.admin.add_users(chosen[0], timeout_s)
             self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied the users
         for proxy in (self.links, self.calls):
             if proxy is not None and not isinstance(proxy, Namespaces):
@@ -491,3 +611,40 @@ class Cluster:
         if isinstance(error, Exception):  # not for Ctrl-C, which is not a failure
             print(self.report())
         self.close()
+
+
+def restore(cluster: Cluster, snapshot: Path, flags: Sequence[str]) -> Injection:
+    """Like `rollback`, with more flags for ``snapshot restore``."""
+    snapshot = Path(snapshot).absolute()
+    if not snapshot.is_file():
+        raise ValueError(f"snapshot: there is no file {snapshot}")
+    members = [cluster.members[number] for number in cluster.numbers]
+    with scratch_directory("restoring-", cluster.directory) as restored:
+        for number in cluster.numbers:  # first, so that a bad file leaves the cluster untouched
+            restoring.restore_member(cluster, number, snapshot, restored, flags)
+        backup = cluster._replace_data(members, restored)
+    for member in members:
+        member.learner = False
+    detail = f"to {snapshot.name}; the previous data is in {backup}"
+    injection = cluster.injections.add(
+        "rollback", [], detail, unit="member", hits=lambda: len(members)
+    )
+    try:
+        start_again(cluster, cluster.numbers)
+    except AssertionError as error:
+        raise type(error)(f"{error}\nThe previous data is in {backup}") from error
+    return injection
+
+
+def start_again(cluster: Cluster, numbers: Sequence[int]) -> None:
+    """Start members, and wait until they serve. Under other faults, wait only until they listen."""
+    if not numbers:
+        return
+    cluster.start(*numbers, wait=False)
+    link_faults = cluster.link_faults.any() or (cluster.links is not None and cluster.links.cuts())
+    if not link_faults and all(cluster.members[i].active for i in cluster.numbers):
+        cluster.wait_ready(*numbers)
+        return
+    for number in numbers:
+        what = f"{cluster.members[number].name} listens"
+        wait_until(partial(signals.listens, cluster, number), START_S, what)

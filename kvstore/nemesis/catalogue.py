@@ -5,7 +5,7 @@ from dataclasses import replace
 from difflib import get_close_matches
 from typing import Final
 
-from kvstore.cluster.faults.lag import lag
+from kvstore.cluster.cluster import Cluster
 from kvstore.nemesis import cluster_kinds, program_kinds, recovery_kinds
 from kvstore.nemesis.kind import Kind, Mix
 
@@ -16,7 +16,9 @@ KINDS: Final = {
     if isinstance(kind, Kind)
 }
 """In definition order. Reordering the kinds changes which faults a seed draws."""
-OFFERED: Final = KINDS | {"lag": replace(KINDS["kill"], name="lag", method=lag, as_root=True)}
+OFFERED: Final = KINDS | {
+    "lag": replace(KINDS["kill"], name="lag", method=Cluster.lag, as_root=True)
+}
 """`KINDS`, and the faults that are injected only by hand."""
 CATALOGUE: Final = {name: kind.method for name, kind in OFFERED.items() if kind.method}
 """`Cluster`'s fault methods by name. ``kvstore fault`` and the reference read their signatures."""

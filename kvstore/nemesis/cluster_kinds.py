@@ -5,9 +5,9 @@ from collections.abc import Callable, Generator
 from functools import partial
 from typing import Any, Final
 
-from kvstore.cluster.faults import calls, links, member_faults, store
+from kvstore.cluster.base import falling_behind
+from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.faults.injection import FaultMissed, Injection
-from kvstore.cluster.faults.rollback import rollback as rollback_method
 from kvstore.cluster.proxies.rpcs.activity import Need
 from kvstore.cluster.recording.run import Reach
 from kvstore.nemesis.kind import Mix, Requires, Scene, Script, Wait, kind
@@ -57,13 +57,13 @@ def draw_seed(scene: Scene) -> int:
     return scene.random.getrandbits(16)
 
 
-@kind(Reach.MEMBERS, method=member_faults.kill, ends_members=True)
+@kind(Reach.MEMBERS, method=Cluster.kill, ends_members=True)
 def kill(scene: Scene) -> Script:
     """Kill the leader or a follower, then start it."""
     yield scene.cluster.kill(_choose_member(scene))
 
 
-@kind(Reach.MEMBERS, method=member_faults.pause, mixes=_EVERY_MIX, idle_without=Need.CALL)
+@kind(Reach.MEMBERS, method=Cluster.pause, mixes=_EVERY_MIX, idle_without=Need.CALL)
 def pause(scene: Scene) -> Script:
     """Freeze the leader or a follower."""
     yield scene.cluster.pause(_choose_member(scene))
@@ -71,7 +71,7 @@ def pause(scene: Scene) -> Script:
 
 @kind(
     Reach.MEMBERS,
-    method=member_faults.restart,
+    method=Cluster.restart,
     instant=True,
     ends_members=True,
     length=0,
@@ -84,7 +84,7 @@ def restart(scene: Scene) -> Script:
 
 @kind(
     Reach.MEMBERS,
-    method=links.partition,
+    method=Cluster.partition,
     mixes=_EVERY_MIX,
     requires=Requires.LINKS,
     outlasts_leases=True,
@@ -92,10 +92,12 @@ def restart(scene: Scene) -> Script:
 )
 def partition(scene: Scene) -> Script:
     """Cut the leader or a follower off from the other members."""
-    yield links.partition(scene.cluster, [_choose_member(scene)])
+    yield scene.cluster.partition([_choose_member(scene)])
 
 
-@kind(Reach.MEMBERS, method=links.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5)
+@kind(
+    Reach.MEMBERS, method=Cluster.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5
+)
 def cut(scene: Scene) -> Script:
     """Cut the link between the leader and a follower, in one direction only."""
     cluster = scene.cluster
@@ -103,12 +105,12 @@ def cut(scene: Scene) -> Script:
     others = [number for number in cluster.numbers if number != member]
     other = leader if (leader := cluster.leader_now()) in others else scene.random.choice(others)
     assert other is not None
-    yield links.cut(cluster, *scene.random.sample([member, other], 2))
+    yield cluster.cut(*scene.random.sample([member, other], 2))
 
 
 @kind(
     Reach.MEMBERS,
-    method=links.slow,
+    method=Cluster.slow,
     mixes=_EVERY_MIX,
     requires=Requires.DELAYS,
     idle_without=Need.CALL,
@@ -116,33 +118,33 @@ def cut(scene: Scene) -> Script:
 )
 def slow(scene: Scene) -> Script:
     """Delay the peer traffic of the leader or a follower by 0.1 to 0.2 s."""
-    yield links.slow(scene.cluster, _choose_member(scene), LINK_DELAY_S, LINK_DELAY_S)
+    yield scene.cluster.slow(_choose_member(scene), LINK_DELAY_S, LINK_DELAY_S)
 
 
-@_on_calls(method=calls.lose_answer, mixes=_EVERY_MIX, needs=Need.WRITE, weight=3)
+@_on_calls(method=Cluster.lose_answer, mixes=_EVERY_MIX, needs=Need.WRITE, weight=3)
 def lose_answer(scene: Scene) -> Script:
     """Apply half of the writes, but answer them with a timeout or a broken connection."""
     error = scene.random.choice(["timeout", "timeout", "reset"])
-    yield calls.lose_answer(scene.cluster, error=error, rate=RATE, seed=draw_seed(scene))
+    yield scene.cluster.lose_answer(error=error, rate=RATE, seed=draw_seed(scene))
 
 
-@_on_calls(method=calls.fail, mixes=_EVERY_MIX, needs=Need.CALL)
+@_on_calls(method=Cluster.fail, mixes=_EVERY_MIX, needs=Need.CALL)
 def fail(scene: Scene) -> Script:
     """Answer half of the calls with one of etcd's temporary errors."""
     error = scene.random.choice(["no-leader", "leader-changed", "timeout", "too-many-requests"])
-    yield calls.fail(scene.cluster, error, rate=RATE, seed=draw_seed(scene))
+    yield scene.cluster.fail(error, rate=RATE, seed=draw_seed(scene))
 
 
-@_on_calls(method=calls.delay, mixes=_EVERY_MIX, needs=Need.CALL)
+@_on_calls(method=Cluster.delay, mixes=_EVERY_MIX, needs=Need.CALL)
 def delay(scene: Scene) -> Script:
     """Delay half of the answers by 0.5 to 2 s."""
     delay_s = scene.random.randint(5, 20) / 10
-    yield calls.delay(scene.cluster, delay_s, rate=RATE, seed=draw_seed(scene))
+    yield scene.cluster.delay(delay_s, rate=RATE, seed=draw_seed(scene))
 
 
 # It lasts long, because a program cannot tell a short silence from an election.
 @_on_calls(
-    method=calls.silence_watch,
+    method=Cluster.silence_watch,
     mixes=_EVERY_MIX,
     needs=Need.WATCH,
     idle_without=Need.EVENT,
@@ -150,11 +152,11 @@ def delay(scene: Scene) -> Script:
 )
 def silence_watch(scene: Scene) -> Script:
     """Hold back the events of all open watches, for five times the usual fault duration."""
-    yield (yield from retrying(partial(calls.silence_watch, scene.cluster)))
+    yield (yield from retrying(scene.cluster.silence_watch))
 
 
 @_on_calls(
-    method=calls.compact_watch,
+    method=Cluster.compact_watch,
     instant=True,
     as_root=True,
     discards="the earlier revisions of all keys, whatever the prefix",
@@ -168,7 +170,7 @@ def silence_watch(scene: Scene) -> Script:
 )
 def compact_watch(scene: Scene) -> Script:
     """Hold back the events of all open watches, then compact those revisions."""
-    behind = calls.FallingBehind(scene.cluster, "")
+    behind = falling_behind(scene.cluster, "")
     yield (yield from retrying(behind.begin))
     yield from _await_leader(scene)
     scene.on_incident(lambda: True)
@@ -176,11 +178,11 @@ def compact_watch(scene: Scene) -> Script:
         behind.compact()
 
 
-@_on_calls(method=calls.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
+@_on_calls(method=Cluster.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
 def cut_watch(scene: Scene) -> Script:
     """Hold back events, then cut all watch streams. Cut them again as soon as they reopen."""
     delay_s = scene.random.randint(7, 15) / 10
-    inject = partial(calls.cut_watch, scene.cluster, delay_s=delay_s, again=1)
+    inject = partial(scene.cluster.cut_watch, delay_s=delay_s, again=1)
     injection = yield from retrying(inject)
     scene.on_incident(lambda: injection.hits)
     yield injection
@@ -189,7 +191,7 @@ def cut_watch(scene: Scene) -> Script:
 
 @kind(
     Reach.LEASES,
-    method=store.expire_lease,
+    method=Cluster.expire_lease,
     instant=True,
     as_root=True,
     discards="the chosen leases with all their keys, or every lease if you choose none",
@@ -203,35 +205,35 @@ def expire_lease(scene: Scene) -> Script:
     """Expire all leases."""
     yield from _await_leader(scene)
     scene.on_incident(lambda: True)
-    yield (yield from retrying(partial(store.expire_lease, scene.cluster)))
+    yield (yield from retrying(scene.cluster.expire_lease))
 
 
-@_on_calls(method=calls.fail_release, needs=Need.RELEASE, closing=5)
+@_on_calls(method=Cluster.fail_release, needs=Need.RELEASE, closing=5)
 def fail_release(scene: Scene) -> Script:
     """Reject all requests that release a lock or another leased key."""
     error = scene.random.choice(["no-leader", "leader-changed", "timeout"])
-    injection = calls.fail_release(scene.cluster, error=error)
+    injection = scene.cluster.fail_release(error=error)
     scene.on_incident(lambda: injection.hits)
     yield injection
 
 
-@_on_calls(method=calls.expire_tokens, instant=True, needs=Need.LOGIN, length=0, closing=2)
+@_on_calls(method=Cluster.expire_tokens, instant=True, needs=Need.LOGIN, length=0, closing=2)
 def expire_tokens(scene: Scene) -> Script:
     """Expire all auth tokens."""
     scene.on_incident(lambda: True)
-    yield (yield from retrying(partial(calls.expire_tokens, scene.cluster)))
+    yield (yield from retrying(scene.cluster.expire_tokens))
 
 
-@kind(Reach.ALARM, method=store.nospace, as_root=True, felt_with=Need.WRITE, weight=0.5)
+@kind(Reach.ALARM, method=Cluster.nospace, as_root=True, felt_with=Need.WRITE, weight=0.5)
 def nospace(scene: Scene) -> Script:
     """Raise the NOSPACE alarm, then disarm it."""
     yield from _await_leader(scene)
-    yield store.nospace(scene.cluster)
+    yield scene.cluster.nospace()
 
 
 @kind(
     Reach.DATA,
-    method=rollback_method,
+    method=Cluster.rollback,
     instant=True,
     discards="all writes since the snapshot was saved",
     ends_members=True,

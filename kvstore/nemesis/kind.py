@@ -13,9 +13,9 @@ from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, field
 from enum import Enum, Flag, auto
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
-from kvstore.cluster.faults.backend import Backend, Copy
+from kvstore.cluster.base import BaseCluster
 from kvstore.cluster.faults.injection import Injection
 from kvstore.cluster.processes.launch import never
 from kvstore.cluster.proxies.rpcs.activity import Activity, Need
@@ -36,6 +36,22 @@ class Wait(NamedTuple):
 
 
 Script = Generator[Wait | Injection]
+
+
+class Copy(Protocol):
+    """A process of the program. Each method returns the function that undoes its effect."""
+
+    @property
+    def name(self) -> str: ...
+
+    def pause(self) -> Callable[[], None]:
+        """Freeze the process."""
+
+    def crash(self) -> Callable[[], None]:
+        """Kill the process. Undoing this starts it again."""
+
+    def cut(self) -> Callable[[], None]:
+        """Hold back all traffic to and from the process."""
 
 
 class Exact(NamedTuple):
@@ -70,7 +86,7 @@ class Scene:
         on_incident: called before an incident, with a predicate for whether it has happened.
     """
 
-    cluster: Backend
+    cluster: BaseCluster
     random: Random
     variant_random: Random
     activity: Activity = field(default_factory=Activity)

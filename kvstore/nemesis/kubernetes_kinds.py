@@ -161,7 +161,7 @@ def fail_write(scene: Scene) -> Script:
     plane = _plane(scene)
     rule = failing_writes.FailingWrites(scene.usual_s)
     undo = faults.proxy(plane).add_write_rule(rule)
-    injection = plane.etcd._injections.add(
+    injection = plane.etcd.injections.add(
         failing_writes.NAME, [], unit="request", hits=lambda: rule.hits, undo=undo
     )
     yield injection

@@ -47,7 +47,7 @@ def silence_each(scene: Scene, plane: ControlPlane) -> Script:
     silence = _Silence(proxy)
     end = monotonic() + MAX_RESOURCES * scene.usual_s
     silence.move_to(resources[0])
-    injection = plane.etcd._injections.add(
+    injection = plane.etcd.injections.add(
         NAME, [], _describe(resources), unit="watch", hits=lambda: silence.hits, undo=silence.end
     )
     yield injection

@@ -5,16 +5,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvstore.cluster.faults import calls, store
-from kvstore.cluster.faults.backend import Copy
+from kvstore.cluster.base import call_proxy, require_leader
 from kvstore.cluster.faults.injection import FaultMissed, Injection
-from kvstore.cluster.faults.targets import require_leader
+from kvstore.cluster.faults.leases import revoke
 from kvstore.cluster.processes.launch import never
 from kvstore.cluster.proxies.rpcs import aims
 from kvstore.cluster.proxies.rpcs.activity import MAX_START_S, LeasedKey, Need, Write
 from kvstore.cluster.proxies.rpcs.interceptor import Interception, Interceptor
 from kvstore.cluster.recording.run import Reach
-from kvstore.nemesis.kind import Mix, Requires, Scene, Script, Wait, kind
+from kvstore.nemesis.kind import Copy, Mix, Requires, Scene, Script, Wait, kind
 from kvstore.text.words import quoted
 
 AIM_S: Final = 2.0
@@ -56,7 +55,7 @@ def _find_copy(copies: list[Copy], name: str) -> Copy | None:
 def _register(
     scene: Scene, name: str, copy: Copy, undo: Callable[[], None], detail: str = ""
 ) -> Injection:
-    return scene.cluster._injections.on_processes(name, [copy.name], undo, detail)
+    return scene.cluster.injections.on_processes(name, [copy.name], undo, detail)
 
 
 @_on_copies(mixes=Mix.COPIES | Mix.SIMULATION, length=3, outlasts_leases=True)
@@ -108,7 +107,7 @@ def pause_holder(scene: Scene) -> Script:
 
 
 def _proxy(scene: Scene) -> Interceptor[Interception]:
-    return (scene.plane and scene.plane._proxy) or calls.proxy(scene.cluster)
+    return (scene.plane and scene.plane._proxy) or call_proxy(scene.cluster)
 
 
 def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
@@ -149,8 +148,8 @@ def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:
         yield injection
         if leased.ttl_s > aims.MAX_LEASE_S and scene.may_revoke:
             with contextlib.suppress(FaultMissed):
-                call = partial(scene.cluster._admin.call, require_leader(scene.cluster))
-                if store.revoke(call, leased.lease):
+                call = partial(scene.cluster.admin.call, require_leader(scene.cluster))
+                if revoke(call, leased.lease):
                     injection.detail += ", which is expired early"
         yield Wait(expiry_s(leased.ttl_s), lambda: leased.ended)
         yield Wait(TAKEOVER_S, lambda: activity.taken_over(leased))

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Final
 
-from kvstore.cluster.faults import calls
+from kvstore.cluster.base import call_proxy
 from kvstore.cluster.faults.injection import Injection
 from kvstore.cluster.proxies.rpcs.activity import Need
 from kvstore.cluster.proxies.rpcs.refusal import RECOVERING, Refusal
@@ -43,7 +43,7 @@ def _with_failing_recovery(
         def on_incident(has_happened: Callable[[], object]) -> None:
             refusal.has_begun = has_happened
 
-        remove_rule = calls.proxy(scene.cluster).add(refusal)
+        remove_rule = call_proxy(scene.cluster).add(refusal)
         scene.on_incident = on_incident
         try:
             yield from _run_and_heal(incident.script(scene))

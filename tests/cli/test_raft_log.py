@@ -156,7 +156,7 @@ def test_lag_needs_root_and_leaves_the_store_as_it_was():
 
 @pytest.mark.medium
 def test_a_lag_that_takes_too_long_is_undone(tmp_path, monkeypatch):
-    monkeypatch.setattr("kvstore.cluster.faults.lag.MAX_LAG_S", 0.0)
+    monkeypatch.setattr("kvstore.cluster.faults.lagging.MAX_LAG_S", 0.0)
     with Cluster(3, tmp_path, links=False) as cluster:
         cluster.start()
         with pytest.raises(FaultMissed, match="lower --snapshot-count"):

@@ -38,7 +38,7 @@ from kvstore.cli.local.startup import start_members
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.credentials.certs import Folder
 from kvstore.cluster.faults.injection import Target
-from kvstore.cluster.faults.member_faults import kill_together
+from kvstore.cluster.faults.signals import kill_together
 from kvstore.cluster.processes.launch import START_S, Member, NotInTime, wait_until
 from kvstore.cluster.proxies.links.proxy import Links
 from kvstore.server.main.reports import Status

@@ -25,9 +25,9 @@ from kvstore.cli.local.planning.steps import dropping
 from kvstore.cli.local.repair import repair
 from kvstore.cli.local.repair_options import RepairOptions
 from kvstore.cli.local.timeline import Timeline
+from kvstore.cluster.cluster import start_again
 from kvstore.cluster.credentials.rpc_errors import needs_login
 from kvstore.cluster.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
-from kvstore.cluster.faults.member_faults import start_again
 from kvstore.cluster.processes.launch import MemberEnded
 from kvstore.nemesis.catalogue import CATALOGUE
 from kvstore.text.table import table

@@ -1,16 +1,11 @@
 """A fault that was injected: what it has hit, and how to heal it."""
 
-from __future__ import annotations
-
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Protocol, Self
 
 from kvstore.cluster.processes.launch import NotInTime, wait_until
-
-if TYPE_CHECKING:
-    from kvstore.cluster.faults.backend import Member
 
 Target = int | str
 """A member's number or name, "leader" or "follower"."""
@@ -129,10 +124,15 @@ class Injection:
             self.wait(0)
 
 
+class Named(Protocol):
+    @property
+    def name(self) -> str: ...
+
+
 class Injections:
     """The faults of one cluster that are not healed yet."""
 
-    def __init__(self, members: Sequence[Member], log: Callable[[str], object]) -> None:
+    def __init__(self, members: Sequence[Named], log: Callable[[str], object]) -> None:
         self._members = members
         self._log = log
         self._lock = threading.Lock()

@@ -1,78 +1,23 @@
-"""Faults on the links between members. Their hits are the bytes that those links held back."""
+"""The changes that faults have made to links."""
 
-from __future__ import annotations
-
-import math
 import threading
 import warnings
-from collections.abc import Callable, Iterable, Sequence
-from itertools import islice, permutations
-from typing import TYPE_CHECKING, NamedTuple
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import NamedTuple, Protocol
 
-from kvstore.cluster.faults.injection import FaultUnavailable, Injection, Target
-from kvstore.cluster.faults.targets import resolve
+from kvstore.cluster.faults.injection import FaultUnavailable, Injection, Injections
 from kvstore.cluster.proxies.links.proxy import Link
 
-if TYPE_CHECKING:
-    from kvstore.cluster.faults.backend import Backend
+
+class Links(Protocol):
+    """The part of a `Network` that the faults of real and simulated clusters use."""
+
+    def change(self, pairs: Iterable[tuple[int, int]], change: Callable[[Link], None]) -> None: ...
+    def held(self) -> Mapping[tuple[int, int], int]: ...
+    def cuts(self) -> set[tuple[int, int]]: ...
 
 
-def partition(self: Backend, *groups: Iterable[Target]) -> Injection:
-    """Cut all links between groups of members. Clients still reach every member.
-
-    Args:
-        groups: members that can still reach each other. All unlisted members form one more group.
-
-    On a `Cluster` with ``links=False``, `partition`, `cut` and `slow` raise FaultUnavailable.
-    """
-    if any(isinstance(group, int) for group in groups):
-        raise TypeError("groups: each is a list of members, as in partition([0], [1, 2])")
-    listed = [[group] if isinstance(group, str) else list(group) for group in groups]
-    numbers = iter(resolve(self, *(target for group in listed for target in group)))
-    sides = [sorted(set(islice(numbers, len(group)))) for group in listed]
-    sides.append(sorted(set(range(len(self.members))).difference(*sides)))
-    first, *others = dict.fromkeys(map(tuple, filter(None, sides)))
-    detail = " ".join("| " + " ".join(self.members[i].name for i in side) for side in others)
-    pairs = {(a, b) for one, other in permutations(sides, 2) for a in one for b in other}
-    return self._link_faults.add("partition", first, detail, pairs, _cut)
-
-
-def cut(self: Backend, from_: Target, to: Target) -> Injection:
-    """Cut the link from one member to another. The opposite direction still works.
-
-    Args:
-        from_: the sender.
-        to: the receiver.
-    """
-    sender, receiver = resolve(self, from_, to)
-    detail = f"-> {self.members[receiver].name}"
-    return self._link_faults.add("cut", [sender], detail, {(sender, receiver)}, _cut)
-
-
-def slow(self: Backend, number: Target, delay_s: float, jitter_s: float = 0.0) -> Injection:
-    """Delay all traffic between a member and the other members.
-
-    Args:
-        number: the member.
-        delay_s: the delay in each direction.
-        jitter_s: the maximum random time added to the delay.
-    """
-
-    def delay(link: Link) -> None:
-        link.delay_s = delay_s
-        link.jitter_s = jitter_s
-
-    if isinstance(delay_s, str) or isinstance(jitter_s, str):
-        raise ValueError("delay and jitter must be numbers of seconds")
-    if math.isnan(delay_s + jitter_s) or min(delay_s, jitter_s) < 0:
-        raise ValueError(f"delay and jitter must be 0 or more, not {delay_s} and {jitter_s}")
-    [chosen] = resolve(self, number)
-    pairs = {pair for pair in permutations(range(len(self.members)), 2) if chosen in pair}
-    detail = f"by {delay_s:g} s" + (f", jitter {jitter_s:g} s" if jitter_s else "")
-    return self._link_faults.add("slow", [chosen], detail, pairs, delay)
-
-
-def _cut(link: Link) -> None:
+def cut_link(link: Link) -> None:
     link.cut = True
 
 
@@ -82,10 +27,14 @@ class _Change(NamedTuple):
 
 
 class LinkFaults:
-    """The link faults in force, so that healing one leaves others on the same link intact."""
+    """The link faults in force, so that healing one leaves others on the same link intact.
 
-    def __init__(self, cluster: Backend) -> None:
-        self._cluster = cluster
+    `network` returns None if the cluster has no links, or has been closed.
+    """
+
+    def __init__(self, network: Callable[[], Links | None], injections: Injections) -> None:
+        self._network = network
+        self._injections = injections
         self._changes: list[_Change] = []
         self._lock = threading.Lock()
 
@@ -101,7 +50,7 @@ class LinkFaults:
         apply: Callable[[Link], None],
     ) -> Injection:
         """Change directed links. Raises FaultUnavailable."""
-        if (network := self._cluster.links) is None:
+        if (network := self._network()) is None:
             raise FaultUnavailable("links")
         change = _Change({(a, b) for a, b in pairs if a != b}, apply)
 
@@ -119,7 +68,7 @@ class LinkFaults:
         with self._lock:
             network.change(change.pairs, apply)
             self._changes.append(change)
-        injection = self._cluster._injections.add(
+        injection = self._injections.add(
             name,
             numbers,
             detail,
@@ -146,5 +95,5 @@ class LinkFaults:
                     if pair in other.pairs:
                         other.apply(link)
 
-            if self._cluster.links is not None:
-                self._cluster.links.change(order, rebuild)
+            if (network := self._network()) is not None:
+                network.change(order, rebuild)

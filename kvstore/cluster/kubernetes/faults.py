@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cluster.faults import rollback as restoring
+from kvstore.cluster.cluster import restore
 from kvstore.cluster.faults.injection import FaultMissed, FaultUnavailable, Injection
 from kvstore.cluster.kubernetes.api import ApiError, Object
 from kvstore.cluster.kubernetes.components import Component
@@ -188,7 +188,7 @@ def cut_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
     When the fault is healed, the requests and watches continue, unless the copy has cancelled them.
     """
     hits, deliver = proxy(self).hang(name := _name(self, copy) or PROGRAM)
-    injection = self.etcd._injections.add("cut-copy", [], unit="request", hits=hits, undo=deliver)
+    injection = self.etcd.injections.add("cut-copy", [], unit="request", hits=hits, undo=deliver)
     injection.targets = [name]
     return injection
 
@@ -196,7 +196,7 @@ def cut_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
 def refuse_copy(self: ControlPlane, copy: Copy = PROGRAM) -> Injection:
     """Break the connections of one copy, and refuse new ones until the fault is healed."""
     reopen = proxy(self).refuse(name := _name(self, copy) or PROGRAM, "refuse-copy")
-    return self.etcd._injections.on_processes("refuse-copy", [name], reopen)
+    return self.etcd.injections.on_processes("refuse-copy", [name], reopen)
 
 
 def pause_copy(self: ControlPlane, copy: Copy) -> Injection:
@@ -207,7 +207,7 @@ def pause_copy(self: ControlPlane, copy: Copy) -> Injection:
     if (process := _processes(self, copy)[0]).running:
         process.signal(signal.SIGSTOP)
         resume = partial(process.signal, signal.SIGCONT)
-        return self.etcd._injections.on_processes("pause-copy", [process.name], resume)
+        return self.etcd.injections.on_processes("pause-copy", [process.name], resume)
     raise FaultMissed(f"{process.name} does not run; {process.log_tail()}")
 
 
@@ -278,7 +278,7 @@ def _at_a_write(
             undo(process)
 
     release = proxy(plane).stop_at(point := aim(on_hit), forward=forward)
-    injection = plane.etcd._injections.add(
+    injection = plane.etcd.injections.add(
         point.name, [], unit="write", hits=victims.__len__, undo=heal
     )
     injection.targets = targets
@@ -295,7 +295,7 @@ def rollback(self: ControlPlane, snapshot: Path) -> Injection:
     flags = [f"--bump-revision={DEFAULT_BUMP}", "--mark-compacted"]
     self.kill_apiserver()
     try:
-        return restoring.restore(self.etcd, snapshot, flags)
+        return restore(self.etcd, snapshot, flags)
     finally:
         if any(member.running for member in self.etcd.members):
             self.start()
@@ -344,7 +344,7 @@ def _add(
         f"for {rate * 100:g}% of requests" if rate < 1 else "",
         f"at most {count} {'times' if count > 1 else 'time'}" if count else "",
     ]
-    return plane.etcd._injections.add(
+    return plane.etcd.injections.add(
         name,
         [],
         " ".join(filter(None, words)),
@@ -371,7 +371,7 @@ def _on_watches(
 ) -> Injection:
     if not hits:
         raise FaultMissed(f"no client has an open watch {words}".rstrip())
-    return plane.etcd._injections.add(name, [], words, unit="watch", hits=lambda: hits, undo=undo)
+    return plane.etcd.injections.add(name, [], words, unit="watch", hits=lambda: hits, undo=undo)
 
 
 def _selection(resource: str, caller: str) -> str:

@@ -37,7 +37,6 @@ class Clients:
 
     def _arguments(self, numbers: Sequence[int], options: Mapping[str, Any]) -> dict[str, Any]:
         cluster = self._cluster
-        cluster._require(*numbers)
         user = options.get("user", ROOT if cluster.root_password else "")
         password = cluster.root_password if user == ROOT else self._passwords.get(user, "")
         if user and not password and "password" not in options:

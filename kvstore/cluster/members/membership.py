@@ -104,7 +104,7 @@ def wipe(cluster: ClusterView, number: int) -> None:
 
 def _lists_peer(cluster: ClusterView, other: int, url: str) -> bool:
     request = rpc_pb2.MemberListRequest(linearizable=False)
-    response = cluster._admin.call(other, "Cluster/MemberList", request)
+    response = cluster.admin.call(other, "Cluster/MemberList", request)
     return any(url in member.peerURLs for member in response.members)
 
 
@@ -116,7 +116,7 @@ def _call_other_member(cluster: ClusterView, excluded: int, method: str, request
         if cluster.members[number].learner:
             continue
         try:
-            return cluster._admin.call(number, f"Cluster/{method}", request)
+            return cluster.admin.call(number, f"Cluster/{method}", request)
         except grpc.RpcError as error:
             failure = error
             if error.code() not in (

@@ -1,4 +1,4 @@
-"""The part of `Cluster` that this package uses."""
+"""What the helpers of `Cluster` may use of it. They cannot import it, since it imports them."""
 
 from typing import Protocol
 
@@ -10,12 +10,15 @@ from kvstore.cluster.processes.launch import Member
 
 
 class ClusterView(Protocol):
+    """Real members, and the ways to reach them. `Cluster` documents each name."""
+
+    program: tuple[str, ...]
     members: list[Member]
     tls: Tls | None
     root_password: str
-    _admin: Admin
+    admin: Admin
 
     @property
     def numbers(self) -> list[int]: ...
     def channel(self, number: int) -> grpc.Channel: ...
-    def _require(self, *numbers: int) -> None: ...
+    def command(self, number: int) -> list[str]: ...

@@ -82,7 +82,7 @@ class KillInCompaction(KillAtWork):
         for call in [*map(put, puts)]:
             call.exception()
         delete = rpc_pb2.DeleteRangeRequest(key=prefix, range_end=prefix + b"\xff")
-        deleted = self.cluster._admin.call(self.victim, "KV/DeleteRange", delete, CALL_S)
+        deleted = self.cluster.admin.call(self.victim, "KV/DeleteRange", delete, CALL_S)
         revision = deleted.header.revision
         done.detail = f"at {revision}"  # the checkers read the compacted revision from here
         return "KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True)

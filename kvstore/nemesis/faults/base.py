@@ -212,7 +212,7 @@ def starter(
 ) -> Callable[[Message], grpc.Future]:
     """Return a function that begins a call to a member, as root. Its token is soon outdated."""
     call = Rpcs(cluster.channel(number))[rpc]
-    return partial(call.future, timeout=timeout_s, metadata=cluster._admin.metadata(number))
+    return partial(call.future, timeout=timeout_s, metadata=cluster.admin.metadata(number))
 
 
 def all_running(cluster: Cluster) -> bool:

@@ -133,7 +133,7 @@ class DamagedBackend(Fault):
 
     def _hash(self, number: int, revision: int) -> Any:
         request = rpc_pb2.HashKVRequest(revision=revision)
-        return self.cluster._admin.call(number, "Maintenance/HashKV", request, HASH_S)
+        return self.cluster.admin.call(number, "Maintenance/HashKV", request, HASH_S)
 
 
 class DamagedLog(DamagedBackend):
@@ -210,7 +210,7 @@ def flip_bits(path: Path, random: Random, count: int) -> str:
 def disarm(cluster: Cluster) -> int:
     """Clear all CORRUPT alarms, as an operator does after replacing the member."""
     number = cluster.leader()
-    call = partial(cluster._admin.call, number, "Maintenance/Alarm")
+    call = partial(cluster.admin.call, number, "Maintenance/Alarm")
     count = 0
     with contextlib.suppress(grpc.RpcError):
         for alarm in call(rpc_pb2.AlarmRequest(alarm=rpc_pb2.CORRUPT)).alarms:

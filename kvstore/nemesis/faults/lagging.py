@@ -125,7 +125,7 @@ class LagFollower(_Lag):
         url = self.cluster.members[learner].peer_url
         with contextlib.suppress(grpc.RpcError):  # --strict-reconfig-check refuses this
             addition = rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
-            self.cluster._admin.call(self._leader, "Cluster/MemberAdd", addition, RECEIPT_S)
+            self.cluster.admin.call(self._leader, "Cluster/MemberAdd", addition, RECEIPT_S)
         self.leave_behind(done, CUT_OFF_S)
         done.effect = int(_becomes_true(self.has_snapshot))
         changes.await_service(self.cluster)
@@ -160,7 +160,7 @@ class DefragmentInSnapshot(_Lag):
 
         def has_caught_up() -> bool:
             with contextlib.suppress(grpc.RpcError):
-                self.cluster._admin.call(self.victim, "Maintenance/Defragment", request, RECEIPT_S)
+                self.cluster.admin.call(self.victim, "Maintenance/Defragment", request, RECEIPT_S)
                 return bool(self.cluster.status(self.victim).header.revision >= target_revision)
             return not self.cluster.members[self.victim].running
 

@@ -120,14 +120,14 @@ class WakeLeader(_LeaderFault):
             for source, target in ((leader, other), (other, leader)):
                 target_id = self.cluster.status(target).header.member_id
                 request = rpc_pb2.MoveLeaderRequest(targetID=target_id)
-                self.cluster._admin.call(source, "Maintenance/MoveLeader", request, LEADER_S)
+                self.cluster.admin.call(source, "Maintenance/MoveLeader", request, LEADER_S)
 
     def _write_to_the_majority(self) -> int:
         """Return the revision of the write, or 0 if it has failed."""
         other = self.random.choice([i for i in self.cluster.numbers if i != self._leader])
         with contextlib.suppress(grpc.RpcError, NotInTime):
             request = rpc_pb2.PutRequest(key=_KEY)
-            return int(self.cluster._admin.call(other, "KV/Put", request, LEADER_S).header.revision)
+            return int(self.cluster.admin.call(other, "KV/Put", request, LEADER_S).header.revision)
         return 0
 
     def _sleep_between_steps(self) -> None:

@@ -17,7 +17,7 @@ class Call(Fault):
 
     def call(self, number: int, method: str, request: Message) -> Message | None:
         with contextlib.suppress(grpc.RpcError):
-            response: Message = self.cluster._admin.call(number, method, request, 20.0)
+            response: Message = self.cluster.admin.call(number, method, request, 20.0)
             return response
         return None
 

@@ -83,7 +83,7 @@ class AddMemberAndRestart(AddMember):
 
         def check() -> None:
             request = rpc_pb2.MemberListRequest(linearizable=True)
-            listed = cluster._admin.call(witness, "Cluster/MemberList", request).members
+            listed = cluster.admin.call(witness, "Cluster/MemberList", request).members
             done.checked = 1
             if not any(added.peer_url in m.peerURLs and not m.isLearner for m in listed):
                 text = f"after a restart, {name} does not list {added.name} as a voter"
@@ -175,7 +175,7 @@ class ReplaceFailing(SyncFault):
         self.change_syncs(self._victim, STALL_S)
         with contextlib.suppress(grpc.RpcError):
             removal = rpc_pb2.MemberRemoveRequest(ID=victim_id)
-            cluster._admin.call(leader, "Cluster/MemberRemove", removal, REMOVAL_TIMEOUT_S)
+            cluster.admin.call(leader, "Cluster/MemberRemove", removal, REMOVAL_TIMEOUT_S)
         cluster.members[self._victim].removed = True
         return done
 

@@ -81,7 +81,7 @@ class SnapshotRestore(Call):
     def _save(self, number: int, path: Path) -> None:
         """Download a member's snapshot to `path`. Raises grpc.RpcError."""
         call = Rpcs(self.cluster.channel(number))["Maintenance/Snapshot"]
-        metadata = self.cluster._admin.metadata(number)
+        metadata = self.cluster.admin.metadata(number)
         with path.open("wb") as file:
             for response in call(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S, metadata=metadata):
                 file.write(response.blob)

@@ -69,7 +69,7 @@ def _strace_works(cluster: Cluster) -> bool:
 
     def is_hit() -> bool:
         with contextlib.suppress(grpc.RpcError):  # the request forces a sync, and changes no data
-            cluster._admin.call(number, "Lease/LeaseRevoke", request, _ATTACH_S)
+            cluster.admin.call(number, "Lease/LeaseRevoke", request, _ATTACH_S)
         return syncs.hits > 0
 
     with contextlib.suppress(NotInTime, RuntimeError), ExitStack() as stack:

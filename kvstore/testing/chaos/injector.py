@@ -8,7 +8,6 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.cluster import Cluster
-from kvstore.cluster.faults.backend import Copy
 from kvstore.cluster.kubernetes import faults as request_faults
 from kvstore.cluster.kubernetes.control_plane import ControlPlane
 from kvstore.cluster.proxies.rpcs.activity import Activity, Need
@@ -17,7 +16,7 @@ from kvstore.nemesis.driver import Nemesis
 from kvstore.nemesis.faults import Fault
 from kvstore.nemesis.faults.apiserver import RestartApiserver
 from kvstore.nemesis.faults.catalogue import Scripted, kind_of
-from kvstore.nemesis.kind import Kind
+from kvstore.nemesis.kind import Copy, Kind
 from kvstore.nemesis.progress import Progress
 from kvstore.nemesis.settling import Settling
 from kvstore.testing.chaos import habits, schedule

@@ -8,9 +8,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, cast
 
 from kvstore.client import AsyncClient
+from kvstore.cluster.base import BaseCluster
 from kvstore.cluster.credentials.security import ROOT, User
-from kvstore.cluster.faults import calls, links, store
-from kvstore.cluster.faults.backend import Backend
 from kvstore.cluster.faults.injection import Injection, Target
 from kvstore.testing.simulation import fibers
 from kvstore.testing.simulation.chaos import Chaos
@@ -36,7 +35,7 @@ def _asks_for_faults[F: Callable[..., Any]](method: F) -> F:
 
 
 def _of_cluster[**P, T](
-    method: Callable[Concatenate[Backend, P], T],
+    method: Callable[Concatenate[BaseCluster, P], T],
 ) -> Callable[Concatenate[Simulation, P], T]:
     @_asks_for_faults
     @functools.wraps(method)
@@ -193,19 +192,19 @@ class Simulation:
         """Restart all members from a snapshot: later writes are lost and revisions go back."""
         return self._cluster.rollback(snapshot)
 
-    partition = _of_cluster(links.partition)
-    cut = _of_cluster(links.cut)
-    slow = _of_cluster(links.slow)
-    lose_answer = _of_cluster(calls.lose_answer)
-    fail = _of_cluster(calls.fail)
-    delay = _of_cluster(calls.delay)
-    silence_watch = _of_cluster(calls.silence_watch)
-    compact_watch = _of_cluster(calls.compact_watch)
-    cut_watch = _of_cluster(calls.cut_watch)
-    fail_release = _of_cluster(calls.fail_release)
-    expire_tokens = _of_cluster(calls.expire_tokens)
-    expire_lease = _of_cluster(store.expire_lease)
-    nospace = _of_cluster(store.nospace)
+    partition = _of_cluster(BaseCluster.partition)
+    cut = _of_cluster(BaseCluster.cut)
+    slow = _of_cluster(BaseCluster.slow)
+    lose_answer = _of_cluster(BaseCluster.lose_answer)
+    fail = _of_cluster(BaseCluster.fail)
+    delay = _of_cluster(BaseCluster.delay)
+    silence_watch = _of_cluster(BaseCluster.silence_watch)
+    compact_watch = _of_cluster(BaseCluster.compact_watch)
+    cut_watch = _of_cluster(BaseCluster.cut_watch)
+    fail_release = _of_cluster(BaseCluster.fail_release)
+    expire_tokens = _of_cluster(BaseCluster.expire_tokens)
+    expire_lease = _of_cluster(BaseCluster.expire_lease)
+    nospace = _of_cluster(BaseCluster.nospace)
 
     @contextlib.contextmanager
     def partitioned(self, *groups: Iterable[Target]) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""The simulation's `Backend`, on which the catalogue's faults on links, calls and the store work.
+"""The simulated cluster, which inherits the faults on links, calls and the store.
 
 Faults on members and processes are written anew, since there are no signals. A method that waits
 blocks its caller, while everything else goes on in virtual time.
@@ -15,11 +15,11 @@ import grpc
 
 from kvstore.api.errors import Code, Status
 from kvstore.api.rpcs import find_rpc
+from kvstore.cluster.base import BaseCluster
 from kvstore.cluster.credentials.admin import Admin, Metadata
 from kvstore.cluster.credentials.security import ROOT, User
 from kvstore.cluster.faults.injection import FaultMissed, Injection, Injections, Target
 from kvstore.cluster.faults.links import LinkFaults
-from kvstore.cluster.faults.targets import resolve
 from kvstore.cluster.processes.launch import START_S, NotInTime, never
 from kvstore.cluster.recording.records import Fault
 from kvstore.pb import rpc_pb2
@@ -29,7 +29,7 @@ from kvstore.testing.simulation.channel import rpc_error
 from kvstore.testing.simulation.event_loop import SimulationError, running
 from kvstore.testing.simulation.machines.node import Node
 from kvstore.testing.simulation.machines.rpc import Exchange
-from kvstore.testing.simulation.members import Member
+from kvstore.testing.simulation.members import Links, Member
 from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.world import World
 
@@ -102,12 +102,16 @@ class _RecordedInjections(Injections):
         return [fault for _, fault in self._all]
 
 
-class SimulatedCluster:
+class SimulatedCluster(BaseCluster):
     """The simulated counterpart of `Cluster`.
 
     Attributes:
         faults_asked: the test has called chaos or a fault, even if that had nothing to hit.
     """
+
+    members: list[Member]
+    links: Links
+    injections: _RecordedInjections
 
     def __init__(self, world: World, users: Mapping[str, User]) -> None:
         self._world = world
@@ -115,27 +119,23 @@ class SimulatedCluster:
         self.members = world.members.all
         self.calls = world.proxy
         self.links = world.members.links
-        self.numbers = list(range(len(self.members)))
         self.root_password = users[ROOT].password if users else ""
-        self._admin = Admin(self, users, partial(_send, self.members))
-        self._injections = _RecordedInjections(world)
-        self._link_faults = LinkFaults(self)
+        self.admin = Admin(self, users, partial(_send, self.members))
+        self.injections = _RecordedInjections(world)
+        self.link_faults = LinkFaults(lambda: self.links, self.injections)
 
     def records(self) -> list[Fault]:
-        return self._injections.records()
+        return self.injections.records()
 
     @property
-    def faults(self) -> list[Injection]:
-        return self._injections.active()
+    def numbers(self) -> list[int]:
+        return list(range(len(self.members)))
 
     def resolve(self, *targets: Target) -> list[int]:
         try:
-            return resolve(self, *targets)
+            return super().resolve(*targets)
         except ValueError as error:
             raise ValueError(f"{error}; the processes are {list(self._world.processes)}") from None
-
-    def status(self, number: int, timeout_s: float) -> Any:
-        return self._admin.call(number, "Maintenance/Status", rpc_pb2.StatusRequest(), timeout_s)
 
     def leader(self, timeout_s: float = START_S) -> int:
         _block(timeout_s, lambda: self._world.members.leader() is not None)
@@ -148,8 +148,8 @@ class SimulatedCluster:
 
     def add_users(self) -> None:
         """Add the users, if any, and enable authentication."""
-        if self._admin.users:
-            self._admin.add_users(self.leader(), START_S)
+        if self.admin.users:
+            self.admin.add_users(self.leader(), START_S)
             self.wait_ready()
 
     def wait_ready(self) -> None:
@@ -162,7 +162,7 @@ class SimulatedCluster:
 
     def _can_read(self, number: int) -> bool:
         try:
-            self._admin.call(number, "KV/Range", rpc_pb2.RangeRequest(key=b"health"))
+            self.admin.call(number, "KV/Range", rpc_pb2.RangeRequest(key=b"health"))
         except grpc.RpcError as error:
             return error.code() not in (
                 grpc.StatusCode.UNAVAILABLE,
@@ -171,9 +171,9 @@ class SimulatedCluster:
         return True
 
     def heal(self) -> None:
-        self._injections.heal(lambda fault: fault.name != "nospace")
+        self.injections.heal(lambda fault: fault.name != "nospace")
         self.wait_ready()
-        self._injections.heal(lambda fault: True)
+        self.injections.heal(lambda fault: True)
 
     # Members and processes.
 
@@ -191,7 +191,7 @@ class SimulatedCluster:
     def _register(
         self, name: str, processes: Sequence[Process], undo: Callable[[], object]
     ) -> Injection:
-        return self._injections.on_processes(name, [each.name for each in processes], undo)
+        return self.injections.on_processes(name, [each.name for each in processes], undo)
 
     def kill(self, *targets: Target) -> Injection:
         if processes := self._processes(targets):
@@ -202,7 +202,7 @@ class SimulatedCluster:
         nodes = [self.members[number].node for number in chosen if self.members[number].running]
         for node in nodes:
             node.crash()
-        return self._injections.add(
+        return self.injections.add(
             "kill", chosen, unit="member", hits=lambda: len(nodes), undo=partial(_start, nodes)
         )
 
@@ -213,7 +213,7 @@ class SimulatedCluster:
             return injection
         chosen = list(dict.fromkeys(self.resolve(*targets) or self.numbers))
         nodes = [self.members[number].node for number in chosen]
-        injection = self._injections.add(
+        injection = self.injections.add(
             "restart", chosen, unit="member", hits=lambda: len(nodes), undo=partial(_start, nodes)
         )
         for node in nodes:
@@ -240,7 +240,7 @@ class SimulatedCluster:
             if node.process.incarnation == incarnation:
                 node.resume()
 
-        return self._injections.add("pause", [number], unit="member", hits=lambda: 1, undo=resume)
+        return self.injections.add("pause", [number], unit="member", hits=lambda: 1, undo=resume)
 
     def snapshot(self) -> bytes:
         node = self.members[self.leader()].node
@@ -256,7 +256,7 @@ class SimulatedCluster:
             raise TypeError(f"snapshot: expected the result of sim.snapshot(), not {snapshot!r}")
         self._world.members.restore(snapshot)
         nodes = [member.node for member in self.members]
-        injection = self._injections.add("rollback", [], unit="member", hits=lambda: len(nodes))
+        injection = self.injections.add("rollback", [], unit="member", hits=lambda: len(nodes))
         _block(self.links.longest_s(), never)  # no message of the old cluster may reach the new one
         _start(nodes)
         self.leader()

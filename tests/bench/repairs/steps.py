@@ -9,7 +9,7 @@ from functools import partial
 
 import grpc
 
-from kvstore.cluster.faults.member_faults import kill_together
+from kvstore.cluster.faults.signals import kill_together
 from kvstore.cluster.processes.launch import START_S, NotInTime, wait_until
 from kvstore.pb import rpc_pb2
 from tests.bench.repairs.fleet import ASK_S, Fleet

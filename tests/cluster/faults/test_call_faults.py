@@ -214,7 +214,7 @@ def test_each_error_arrives_as_etcd_sends_it_and_nothing_is_applied(cluster, cli
 
 
 def test_the_help_names_every_error():
-    words = f"{calls.fail.__doc__} {calls.lose_answer.__doc__}".replace(",", " ").split()
+    words = f"{Cluster.fail.__doc__} {Cluster.lose_answer.__doc__}".replace(",", " ").split()
     assert set(rules.ERRORS) <= set(words)
 
 
@@ -352,7 +352,7 @@ def test_a_compaction_misses_if_all_watches_start_in_the_future(cluster, rpc, cl
 
 @pytest.mark.medium
 def test_a_compaction_that_fails_halfway_leaves_no_key(cluster, client, key, monkeypatch):
-    call, errors = cluster._admin.call, [grpc.RpcError("the leader has died")]
+    call, errors = cluster.admin.call, [grpc.RpcError("the leader has died")]
 
     def fail_once(number, name, request):
         if name == "KV/DeleteRange" and errors:
@@ -362,7 +362,7 @@ def test_a_compaction_that_fails_halfway_leaves_no_key(cluster, client, key, mon
     watch = client.watch(key)
     client.put(key)
     assert next(watch) == ([b"1"], 0)
-    monkeypatch.setattr(cluster._admin, "call", fail_once)
+    monkeypatch.setattr(cluster.admin, "call", fail_once)
     with pytest.raises(grpc.RpcError, match="has died"):
         cluster.compact_watch(prefix=key)
     monkeypatch.undo()

@@ -27,7 +27,7 @@ def hiccup(self, number: Target, *, times: int = 2):
         number: the member.
         times: how often.
     """
-    return self._injections.add(
+    return self.injections.add(
         "hiccup", self.resolve(number), unit="hiccup", hits=lambda: times, undo=lambda: None
     )
 

@@ -241,5 +241,5 @@ def test_each_call_of_a_fault_can_be_repeated_with_success(tmp_path):
     with Cluster(3, tmp_path, users=dict([LOGIN]), flags=flags) as cluster:
         cluster.start()
         asyncio.run(work())
-        assert len(cluster._admin.call(0, "Cluster/MemberList", LIST_MEMBERS).members) == 3
+        assert len(cluster.admin.call(0, "Cluster/MemberList", LIST_MEMBERS).members) == 3
     assert calls.check_calls(recorder.records).findings == []

@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc
 
-from kvstore.cluster.faults.member_faults import kill_together
+from kvstore.cluster.faults.signals import kill_together
 from kvstore.cluster.processes.launch import wait_until
 from tests.bench.repairs.conditions.clients import reason, request_timeout_s
 from tests.bench.repairs.conditions.scenario import Event, Scenario
