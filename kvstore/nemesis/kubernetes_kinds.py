@@ -13,7 +13,6 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cluster.faults.injection import FaultMissed, Injection
-from kvstore.cluster.kubernetes import faults
 from kvstore.cluster.proxies.rpcs.activity import LeasedKey, Need
 from kvstore.cluster.recording.run import Reach
 from kvstore.nemesis import cluster_kinds, failing_writes, lagging_caches, program_kinds
@@ -121,7 +120,8 @@ def lose_answer(scene: Scene) -> Script:
 
 
 def _fall_behind(scene: Scene, name: str) -> Script:
-    injection, watches = yield from retrying(partial(faults.fall_behind, _plane(scene), name))
+    fall_behind = partial(_plane(scene).request_faults.fall_behind, name)
+    injection, watches = yield from retrying(fall_behind)
     yield injection
     yield Wait(BEHIND_S, lambda: any(watch.withheld for watch in watches))
 
@@ -152,7 +152,7 @@ def silence_watch(scene: Scene) -> Script:
 @_on_requests(needs=Need.CALL, closing=2)
 def fail(scene: Scene) -> Script:
     """Answer half of the requests with a mix of 429, 500 and 504."""
-    yield faults.fail_in_many_ways(_plane(scene), RATE, draw_seed(scene))
+    yield _plane(scene).request_faults.fail_in_many_ways(RATE, draw_seed(scene))
 
 
 @_on_requests(needs=Need.WRITE, length=0, closing=3)
@@ -160,7 +160,7 @@ def fail_write(scene: Scene) -> Script:
     """Fail one write and its retries with 500 for a second, then move on to a different write."""
     plane = _plane(scene)
     rule = failing_writes.FailingWrites(scene.usual_s)
-    undo = faults.proxy(plane).add_write_rule(rule)
+    undo = plane.request_faults.proxy.add_write_rule(rule)
     injection = plane.etcd._injections.add(
         failing_writes.NAME, [], unit="request", hits=lambda: rule.hits, undo=undo
     )

@@ -12,7 +12,6 @@ from random import Random
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cluster.faults.injection import FaultMissed
-from kvstore.cluster.kubernetes import faults
 from kvstore.cluster.kubernetes.proxy.ports import RequestProxy
 from kvstore.cluster.kubernetes.proxy.watches import OpenWatch
 from kvstore.nemesis.cluster_kinds import draw_seed, retrying
@@ -42,7 +41,7 @@ def order(watched: Iterable[str], written: Collection[str], seed: int) -> list[s
 
 def silence_each(scene: Scene, plane: ControlPlane) -> Script:
     """Silence each chosen resource for its share of the time."""
-    proxy = faults.proxy(plane)
+    proxy = plane.request_faults.proxy
     resources = yield from retrying(partial(_choose, proxy, draw_seed(scene)))
     silence = _Silence(proxy)
     end = monotonic() + MAX_RESOURCES * scene.usual_s

@@ -108,7 +108,7 @@ def pause_holder(scene: Scene) -> Script:
 
 
 def _proxy(scene: Scene) -> Interceptor[Interception]:
-    return (scene.plane and scene.plane._proxy) or calls.proxy(scene.cluster)
+    return (scene.plane and scene.plane.proxy) or calls.proxy(scene.cluster)
 
 
 def freeze_holder(scene: Scene, expiry_s: Callable[[int], float]) -> Script:

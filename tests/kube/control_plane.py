@@ -56,11 +56,11 @@ class ControlPlane(testing.ControlPlane):
     @property
     def running(self):
         """The names of the programs that run."""
-        return {name for name, component in self._components.items() if component.running}
+        return {name for name, component in self.components.items() if component.running}
 
     def stop_apiserver(self):
         """Let it end in good order."""
-        process = self._components[APISERVER].process
+        process = self.components[APISERVER].process
         process.terminate()
         process.wait(STOP_SECONDS)
 

@@ -74,14 +74,14 @@ class Webhook(BaseHTTPRequestHandler):
 def serve_webhook(plane):
     server = ThreadingHTTPServer(("", 0), Webhook)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
-    context.load_cert_chain(*plane._credentials.serving)
+    context.load_cert_chain(*plane.credentials.serving)
     server.socket = context.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     return server.server_port
 
 
 def create(plane, collection, name, **fields):
-    return plane._api.request("POST", collection, {"metadata": {"name": name}, **fields})
+    return plane.api.request("POST", collection, {"metadata": {"name": name}, **fields})
 
 
 def error_of(action):
@@ -102,7 +102,7 @@ def error_of(action):
 
 def add_webhook(plane, name, config, timeout_s):
     """Return a function that makes a request for it."""
-    authority = base64.b64encode(plane._credentials.authority.read_bytes()).decode()
+    authority = base64.b64encode(plane.credentials.authority.read_bytes()).decode()
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"]}
     hook = {
         "name": "hook.example.test",
@@ -117,7 +117,7 @@ def add_webhook(plane, name, config, timeout_s):
     create(plane, hooks, name, webhooks=[hook])
     labelled = {"metadata": {"generateName": "a", "labels": {"hook": name}}}
     maps = "/api/v1/namespaces/default/configmaps"
-    return lambda: plane._api.request("POST", maps, labelled)
+    return lambda: plane.api.request("POST", maps, labelled)
 
 
 def admission(plane, name, config):
@@ -137,7 +137,7 @@ def conversion(plane):
     definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions"
     create(plane, definitions, "things.example.test", spec=spec)
     things = "/apis/example.test/v2/things"
-    wait_until(lambda: plane._api.can_get(things), 60, "things are served", 0.1)
+    wait_until(lambda: plane.api.can_get(things), 60, "things are served", 0.1)
     return error_of(lambda: create(plane, things, "a", apiVersion="example.test/v2", kind="Thing"))
 
 
@@ -149,7 +149,7 @@ def api_service(plane):
     create(plane, services, "v1.far.test", spec=spec)
 
     def condition():
-        return json.dumps(plane._api.request("GET", f"{services}/v1.far.test")["status"])
+        return json.dumps(plane.api.request("GET", f"{services}/v1.far.test")["status"])
 
     wait_until(lambda: "FailedDiscoveryCheck" in condition(), 60, "it was dialed", 0.1)
     return condition()
@@ -163,7 +163,7 @@ def add_targets(plane):
     create(plane, "/api/v1/nodes", "far", status={"addresses": addresses})
     pod = create(plane, pods, "far", spec={"nodeName": "far", "containers": CONTAINERS})
     status = {"phase": "Running", "podIP": POD}
-    plane._api.request("PUT", f"{pods}/far/status", pod | {"status": status})
+    plane.api.request("PUT", f"{pods}/far/status", pod | {"status": status})
 
 
 def dial_in_every_way(plane):

@@ -73,7 +73,7 @@ def test_an_enlarged_node_takes_a_pod_that_did_not_fit(plane, tmp_path):
     large = POD["containers"][0] | {"resources": {"requests": {"cpu": "500"}}}
     apply(plane, tmp_path, "v1", "Pod", "large", spec={"containers": [large]})
     plane.kubectl("wait", "pod/large", "--for=condition=PodScheduled=false", WAIT)
-    nodes.enlarge(plane._api, 2)
+    nodes.enlarge(plane.api, 2)
     plane.kubectl("wait", "pod/large", "--for=condition=Ready", WAIT)
     plane.kubectl("delete", "pod/large", WAIT)
 

@@ -44,19 +44,19 @@ def shared(tmp_path_factory):
 def plane(shared):
     yield shared
     shared.etcd.heal()
-    for copy in shared._copies.values():
+    for copy in shared.copies.values():
         copy.kill()
 
 
 @pytest.fixture
 def maps(plane):
     """The path of the ConfigMaps in a new namespace."""
-    made = plane._api.request("POST", "/api/v1/namespaces", {"metadata": {"generateName": "t-"}})
+    made = plane.api.request("POST", "/api/v1/namespaces", {"metadata": {"generateName": "t-"}})
     return f"/api/v1/namespaces/{made['metadata']['name']}/configmaps"
 
 
 def client(plane, name="program"):
-    return Api(plane._proxy.port(name), plane._credentials.authority, plane._credentials.token)
+    return Api(plane.proxy.port(name), plane.credentials.authority, plane.credentials.token)
 
 
 def create(api, maps, name):
@@ -64,11 +64,11 @@ def create(api, maps, name):
 
 
 def names(plane, maps):
-    return [item["metadata"]["name"] for item in plane._api.request("GET", maps)["items"]]
+    return [item["metadata"]["name"] for item in plane.api.request("GET", maps)["items"]]
 
 
 def recorded(plane, name="program"):
-    return plane._proxy.last_requests().get(name, [])
+    return plane.proxy.last_requests().get(name, [])
 
 
 def kubectl(plane, *words, **options):
@@ -153,10 +153,10 @@ def test_a_hanging_copy_gets_its_answer_and_its_write_only_after_healing(plane, 
 
 
 def test_a_later_stream_does_not_let_a_held_delete_through(plane, maps):
-    create(plane._api, maps, "kept")
-    context = ssl.create_default_context(cafile=plane._credentials.authority)
+    create(plane.api, maps, "kept")
+    context = ssl.create_default_context(cafile=plane.credentials.authority)
     context.set_alpn_protocols(["h2"])
-    link = socket.create_connection((HOST, plane._proxy.port("program")), WAIT_S)
+    link = socket.create_connection((HOST, plane.proxy.port("program")), WAIT_S)
     http = h2.connection.H2Connection()
     http.initiate_connection()
     with context.wrap_socket(link, server_hostname=HOST) as tls:
@@ -164,7 +164,7 @@ def test_a_later_stream_does_not_let_a_held_delete_through(plane, maps):
             for number, method in ((1, "DELETE"), (3, "GET"), (5, "GET")):
                 fields = {":method": method, ":scheme": "https", ":authority": HOST}
                 fields |= {":path": f"{maps}/kept"}
-                fields |= {"authorization": f"Bearer {plane._credentials.token}"}
+                fields |= {"authorization": f"Bearer {plane.credentials.token}"}
                 http.send_headers(number, list(fields.items()), end_stream=True)
                 tls.sendall(http.data_to_send())
                 while method == "GET" and not http.streams[number].closed:
@@ -193,7 +193,7 @@ def test_a_refused_copy_cannot_connect_and_loses_its_watch(plane, maps):
 @contextmanager
 def watching(plane, maps):
     """Yield a watch that has had an event, with that event's revision."""
-    version = create(plane._api, maps, "first")
+    version = create(plane.api, maps, "first")
     with closing(client(plane).watch(f"{maps}?watch=1")) as events:
         next(events)
         yield events, version
@@ -201,8 +201,8 @@ def watching(plane, maps):
 
 def fall_behind(plane, maps):
     fault = plane.silence_watch(resource="configmaps")
-    create(plane._api, maps, "missed")
-    wait_until(lambda: any(w.withheld for w in list(plane._proxy._shared.watches)), WAIT_S, "held")
+    create(plane.api, maps, "missed")
+    wait_until(lambda: any(w.withheld for w in list(plane.proxy._shared.watches)), WAIT_S, "held")
     return fault
 
 
@@ -249,7 +249,7 @@ def test_a_streamed_list_ends_the_410_of_a_compacted_watch(plane, maps):
 
     version_of_list(plane.compact_watch)
     version = version_of_list(plane.cut_watch)
-    create(plane._api, maps, "next")
+    create(plane.api, maps, "next")
     with closing(api.watch(f"{maps}?watch=1&resourceVersion={version}")) as events:
         assert next(events)["type"] == "ADDED"
 
@@ -289,10 +289,10 @@ def test_the_fail_of_chaos_mixes_its_errors_but_gives_no_watch_504(plane, maps):
 
 
 def test_the_silence_of_chaos_lets_each_resource_lag_in_turn_in_all_copies(plane, maps):
-    wait_until(lambda: not plane._proxy.watches(), WAIT_S, "earlier watches have ended")
+    wait_until(lambda: not plane.proxy.watches(), WAIT_S, "earlier watches have ended")
     paths = {"configmaps": maps, "secrets": maps.replace("configmaps", "secrets")}
     create(client(plane), maps, "written")
-    create(plane._api, paths["secrets"], "only-read")
+    create(plane.api, paths["secrets"], "only-read")
     streams = {
         resource: [client(plane, copy).watch(f"{path}?watch=1") for copy in ("program", "hit")]
         for resource, path in paths.items()
@@ -306,11 +306,11 @@ def test_the_silence_of_chaos_lets_each_resource_lag_in_turn_in_all_copies(plane
     with next(script) as fault:
         for lagging, other in (("configmaps", "secrets"), ("secrets", "configmaps")):
             is_behind = next(script).until
-            create(plane._api, paths[lagging], "late")
+            create(plane.api, paths[lagging], "late")
             wait_until(is_behind, WAIT_S, "an event is held back")
             if lagging == "secrets":
                 assert next_names(other) == {"late"}
-            create(plane._api, paths[other], "prompt")
+            create(plane.api, paths[other], "prompt")
             assert next_names(other) == {"prompt"}
             next(script)
         assert list(script) == []
@@ -326,7 +326,7 @@ def test_fail_write_fails_one_write_at_a_time(plane, maps):
     scene = Scene(plane.etcd, Random(0), Random(0), plane=plane, usual_s=1000)
     script = kubernetes_kinds.fail_write.script(scene)
     with next(script) as fault:
-        [rule], is_over = plane._proxy._shared.write_rules, next(script).until
+        [rule], is_over = plane.proxy._shared.write_rules, next(script).until
         for failing in writes:
             assert status_of(api.request, *failing) == 500
             assert not is_over()
@@ -340,9 +340,9 @@ def test_fail_write_fails_one_write_at_a_time(plane, maps):
 
 
 def test_a_program_has_settled_once_its_new_leader_has_the_watches_of_the_old(plane, maps):
-    wait_until(lambda: not plane._proxy.watches(), WAIT_S, "earlier watches have ended")
-    plane._proxy.follow(plane._proxy._shared.recorder, activity := Activity())
-    settling, new = Settling(plane._proxy, activity), client(plane, "hit")
+    wait_until(lambda: not plane.proxy.watches(), WAIT_S, "earlier watches have ended")
+    plane.proxy.follow(plane.proxy._shared.recorder, activity := Activity())
+    settling, new = Settling(plane.proxy, activity), client(plane, "hit")
     leases = maps.replace("api/v1", "apis/coordination.k8s.io/v1").replace("configmaps", "leases")
     with watching(plane, maps):
         settling.note_watches()
@@ -382,7 +382,7 @@ def test_a_resource_with_a_group_spares_its_namesake_in_another_group(plane):
 
 
 def test_protobuf_lists_and_watches_are_recorded_with_their_revisions(plane, maps):
-    first, second = (int(create(plane._api, maps, name)) for name in "ab")
+    first, second = (int(create(plane.api, maps, name)) for name in "ab")
     headers = {"Accept": "application/vnd.kubernetes.protobuf", "Accept-Encoding": "gzip"}
     for query in ("limit=1", f"watch=1&timeoutSeconds=1&resourceVersion={first}"):
         with client(plane, "go")._response("GET", f"{maps}?{query}", None, dict(headers)) as answer:
@@ -390,7 +390,7 @@ def test_protobuf_lists_and_watches_are_recorded_with_their_revisions(plane, map
     listing, watch = recorded(plane, "go")
     assert listing.read_at >= second and listing.request.partial
     assert (watch.code, watch.watches[0].first, watch.watches[0].last) == ("OK", first + 1, second)
-    with plane._api._response("GET", f"{maps}/b", None, headers) as answer:
+    with plane.api._response("GET", f"{maps}/b", None, headers) as answer:
         assert bodies.facts(answer.read())[:2] == (second, "b")
 
 
@@ -412,7 +412,7 @@ for _ in range(1000):
 
 
 def writer(plane, maps):
-    return plane.start_copy(sys.executable, "-c", WRITER, plane._credentials.authority, maps)
+    return plane.start_copy(sys.executable, "-c", WRITER, plane.credentials.authority, maps)
 
 
 def is_frozen(copy):

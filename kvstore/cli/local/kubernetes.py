@@ -28,7 +28,7 @@ class LocalControlPlane(ControlPlane):
         self._start(lambda: self._cluster.stopping)
         if self._cluster.stopping:
             raise InterruptedError
-        self._expected = list(self._components)
+        self._expected = list(self.components)
         exports = " ".join(f"{name}={shlex.quote(path)}" for name, path in self.environment.items())
         kubectl = find(KUBECTL)
         nodes = "There are no nodes, so pods stay pending. --nodes adds simulated ones."
@@ -36,8 +36,8 @@ class LocalControlPlane(ControlPlane):
             nodes = (
                 f"Pods become ready on {count(self._nodes, 'simulated node')}; no container runs."
             )
-        programs = ", ".join(name for name in self._components if name != NODES)
-        lines = [f"Kubernetes runs at {self.url}, with {programs}.", nodes, *self._lacking()]
+        programs = ", ".join(name for name in self.components if name != NODES)
+        lines = [f"Kubernetes runs at {self.url}, with {programs}.", nodes, *self.lacking]
         if kubectl is None:
             lines += ["kubectl is not installed; conda-forge has it in kubernetes-client."]
         word = KUBECTL if kubectl is None or shutil.which(KUBECTL) else shlex.quote(kubectl)
@@ -46,11 +46,11 @@ class LocalControlPlane(ControlPlane):
 
     def ended(self) -> list[str]:
         """Return the names of the programs that do not run."""
-        return [name for name, component in self._components.items() if not component.running]
+        return [name for name, component in self.components.items() if not component.running]
 
     def report_ends(self) -> str:
         """Return a line for each program that has ended since the last call."""
-        ended = [self._components[name] for name in self._expected]
+        ended = [self.components[name] for name in self._expected]
         ended = [component for component in ended if not component.running]
         for component in ended:
             self._expected.remove(component.name)
@@ -59,8 +59,8 @@ class LocalControlPlane(ControlPlane):
 
     def restart_ended(self) -> str:
         """Start the programs that have ended, without waiting; return a line for each."""
-        ended = [component for component in self._components.values() if not component.running]
+        ended = [component for component in self.components.values() if not component.running]
         for component in ended:
             component.start()
-        self._expected = list(self._components)
+        self._expected = list(self.components)
         return "".join(f"{component.name} runs again\n" for component in ended)

@@ -11,11 +11,14 @@ from typing import Final, Self
 
 from kvstore.client import Tls
 from kvstore.cluster.cluster import Cluster
-from kvstore.cluster.kubernetes import egress, faults, manifests
+from kvstore.cluster.faults import rollback as restoring
+from kvstore.cluster.faults.injection import Injection
+from kvstore.cluster.kubernetes import egress, manifests
 from kvstore.cluster.kubernetes import nodes as simulated
 from kvstore.cluster.kubernetes.api import HOST, Api, ApiError
 from kvstore.cluster.kubernetes.components import LOG_TAIL_LINES, Component
 from kvstore.cluster.kubernetes.credentials import Credentials
+from kvstore.cluster.kubernetes.faults import Copy, RequestFaults, Requests
 from kvstore.cluster.kubernetes.programs import (
     APISERVER,
     CONTROLLER_MANAGER,
@@ -30,6 +33,7 @@ from kvstore.cluster.processes.environment import child_environment
 from kvstore.cluster.processes.launch import NotInTime, free_ports, never, run_within, wait_until
 from kvstore.cluster.proxies.rpcs.proxy import PROGRAM
 from kvstore.cluster.recording.sentences import describe
+from kvstore.server.mvcc.bump import DEFAULT_BUMP
 from kvstore.system.ports import require_free
 
 NODES: Final = "nodes"
@@ -103,14 +107,14 @@ class ControlPlane:
         self._nodes = nodes
         self._registered = self._closed = False
         self._directory = directory = etcd.directory.absolute() / "kubernetes"
-        self._credentials = credentials = Credentials(directory, _users)
+        self.credentials = credentials = Credentials(directory, _users)
         self._port = _port(directory / "port", etcd)
-        self._api = Api(self._port, credentials.authority, credentials.token)
+        self.api = Api(self._port, credentials.authority, credentials.token)
         self.url = f"https://{HOST}:{self._port}"
         self.direct_kubeconfig = directory / "direct-kubeconfig"
         credentials.write_kubeconfig(self.direct_kubeconfig, self.url)
-        self._copies: dict[str, Component] = {}
-        self._proxy: RequestProxy | None = None
+        self.copies: dict[str, Component] = {}
+        self.proxy: RequestProxy | None = None
         self.kubeconfig = directory.with_name("kubeconfig")
         # Without KUBECACHEDIR, kubectl would write into ~/.kube.
         self.environment = {
@@ -120,9 +124,10 @@ class ControlPlane:
         if request_faults:
             files = credentials.authority, credentials.serving
             thread = etcd.calls.thread if etcd.calls else None
-            self._proxy = RequestProxy((HOST, self._port), *files, thread)
-            self.url = f"https://{HOST}:{self._proxy.port(PROGRAM)}"
+            self.proxy = RequestProxy((HOST, self._port), *files, thread)
+            self.url = f"https://{HOST}:{self.proxy.port(PROGRAM)}"
             self.environment[DIRECT_VARIABLE] = str(self.direct_kubeconfig)
+        self.request_faults = RequestFaults(self.proxy, self.api, self.copies, etcd._injections)
         credentials.write_kubeconfig(self.kubeconfig, self.url)
         paths = {name: find(name) for name in (CONTROLLER_MANAGER, SCHEDULER) if controllers}
         commands = {name: [path, *self._flags(name)] for name, path in paths.items() if path}
@@ -135,15 +140,19 @@ class ControlPlane:
             flags = [*self._egress_proxy.flags, *flags]
             proxies = egress.NO_PROXY
         command = [apiserver, *store, *self._flags(APISERVER), *flags]
-        self._components = {APISERVER: self._component(APISERVER, command, proxies)}
+        self.components = {APISERVER: self._component(APISERVER, command, proxies)}
         for name, words in commands.items():
-            self._components[name] = self._component(name, words, egress.DEAD_PROXY)
+            self.components[name] = self._component(name, words, egress.DEAD_PROXY)
         if nodes:
             program = [sys.executable, "-P", "-m", simulated.__name__]
             program += map(str, (self._port, credentials.authority, nodes))
             variables = {"PYTHONPATH": os.pathsep.join(sys.path)}
             variables[simulated.TOKEN_VARIABLE] = credentials.token
-            self._components[NODES] = self._component(NODES, program, variables)
+            self.components[NODES] = self._component(NODES, program, variables)
+        effects = {CONTROLLER_MANAGER: "a Deployment gets no pods at all"}
+        effects |= {SCHEDULER: "a pod needs a nodeName"} if nodes else {}
+        self.lacking = [f"Without {k}, {what}." for k, what in effects.items() if k not in commands]
+        """A sentence on the effect of each component that is missing."""
 
     def _component(
         self,
@@ -162,7 +171,7 @@ class ControlPlane:
                 f"--bind-address={HOST}",
                 f"--advertise-address={HOST}",
                 f"--secure-port={self._port}",
-                *self._credentials.apiserver_flags(),
+                *self.credentials.apiserver_flags(),
                 "--service-cluster-ip-range=10.96.0.0/16",
                 "--endpoint-reconciler-type=none",  # no pod could reach a loopback address
                 "--allow-privileged",
@@ -174,8 +183,8 @@ class ControlPlane:
         flags += ["--leader-elect=false"]
         if name == CONTROLLER_MANAGER:
             flags += [
-                f"--service-account-private-key-file={self._credentials.signing_key}",
-                f"--root-ca-file={self._credentials.authority}",
+                f"--service-account-private-key-file={self.credentials.signing_key}",
+                f"--root-ca-file={self.credentials.authority}",
                 f"--flex-volume-plugin-dir={self._directory / 'volumes'}",  # it creates the folder
             ]
         return flags
@@ -188,7 +197,7 @@ class ControlPlane:
         self._start(stopped=never)
 
     def _start(self, stopped: Callable[[], bool]) -> None:
-        apiserver, *others = self._components.values()
+        apiserver, *others = self.components.values()
         self._closed = False
         if self._egress_proxy is not None:
             self._egress_proxy.open()
@@ -196,9 +205,9 @@ class ControlPlane:
         # kubectl validates objects against /openapi/v2, which is served later than /readyz.
         for path in ("/readyz", "/openapi/v2", "/api/v1/namespaces/default"):
             self._wait_for(path, [apiserver], stopped)
-        if self._proxy is not None:
-            self._proxy.open()
-            self._proxy.refresh()
+        if self.proxy is not None:
+            self.proxy.open()
+            self.proxy.refresh()
         if not self._registered:
             self._register_nodes(stopped)
         for component in others:
@@ -213,7 +222,7 @@ class ControlPlane:
             for component in needed:
                 if not component.running and not stopped():
                     raise ControlPlaneError(f"{component.name} has ended; {component.log_tail()}")
-            return stopped() or self._api.can_get(path)
+            return stopped() or self.api.can_get(path)
 
         try:
             wait_until(served, START_S, f"{APISERVER} answers {path}", _POLL_S)
@@ -221,20 +230,14 @@ class ControlPlane:
             raise ControlPlaneError(f"{error}; {needed[0].log_tail()}") from None
 
     def _register_nodes(self, stopped: Callable[[], bool]) -> None:
-        apiserver = self._components[APISERVER]
+        apiserver = self.components[APISERVER]
         self._wait_for("/api/v1/namespaces/kube-node-lease", [apiserver], stopped)
         try:
             if not stopped():
-                simulated.register(self._api, self._nodes)
+                simulated.register(self.api, self._nodes)
                 self._registered = True
         except ApiError as error:
             raise ControlPlaneError(f"the nodes cannot be registered: {error}") from None
-
-    def _lacking(self) -> list[str]:
-        """Return a sentence on the effect of each missing component."""
-        effects = {CONTROLLER_MANAGER: "a Deployment gets no pods at all"}
-        effects |= {SCHEDULER: "a pod needs a nodeName"} if self._nodes else {}
-        return [f"Without {k}, {what}." for k, what in effects.items() if k not in self._components]
 
     def apply(self, *paths: str | os.PathLike[str]) -> None:
         """Apply manifest files or folders, and wait until any CRDs among them are served.
@@ -242,7 +245,7 @@ class ControlPlane:
         Raises ValueError if a file cannot be read, and ControlPlaneError if an object cannot be
         applied.
         """
-        manifests.install(self._api, [each for path in paths for each in manifests.read(path)])
+        manifests.install(self.api, [each for path in paths for each in manifests.read(path)])
 
     def environment_of(self, name: str) -> dict[str, str]:
         """Return the environment variables for a copy that you start yourself.
@@ -256,9 +259,9 @@ class ControlPlane:
             raise ValueError(
                 f"name: expected letters, digits, spaces, dots or dashes, not {name!r}"
             )
-        port = faults.proxy(self).port(name)
+        port = self.request_faults.proxy.port(name)
         path = self._directory / f"kubeconfig-{port}"
-        self._credentials.write_kubeconfig(path, f"https://{HOST}:{port}")
+        self.credentials.write_kubeconfig(path, f"https://{HOST}:{port}")
         return self.environment | {"KUBECONFIG": str(path)}
 
     def start_copy(self, *command: str | os.PathLike[str]) -> Component:
@@ -273,39 +276,173 @@ class ControlPlane:
         """
         if not command or not all(isinstance(word, str | os.PathLike) for word in command):
             raise ValueError('expected the words of a command: start_copy("python", "main.py")')
-        name = f"copy {(number := len(self._copies) + 1)}"
+        name = f"copy {(number := len(self.copies) + 1)}"
         variables = self.environment_of(name) | {"KVSTORE_COPY": str(number)}
         words = [os.fspath(word) for word in command]
         copy = self._component(name, words, variables | {"PYTHONUNBUFFERED": "1"}, under_test=True)
         copy.start()
-        self._copies[name] = copy
+        self.copies[name] = copy
         return copy
 
-    lose_answer = faults.lose_answer
-    fail = faults.fail
-    delay = faults.delay
-    silence_watch = faults.silence_watch
-    cut_watch = faults.cut_watch
-    compact_watch = faults.compact_watch
-    rollback = faults.rollback
-    cut_copy = faults.cut_copy
-    refuse_copy = faults.refuse_copy
-    kill_copy = faults.kill_copy
-    pause_copy = faults.pause_copy
-    pause_holder = faults.pause_holder
+    def lose_answer(
+        self,
+        *,
+        verb: str = "",
+        resource: str = "",
+        copy: Copy = "",
+        count: int | None = None,
+        rate: float = 1.0,
+        seed: int = 0,
+        error: int | str = 504,
+    ) -> Injection:
+        """Apply writes, but give the client an error instead of the answer.
+
+        Args:
+            verb: the verbs to hit, such as "create" or "update,patch".
+            resource: the resource to hit, such as "pods", "pods/status" or "jobs.batch". A resource
+                includes its subresources.
+            copy: hit only this copy of the program.
+            count: stop after this many requests.
+            rate: the fraction of matching requests to hit, above 0 and at most 1.
+            seed: the random seed that decides which requests are hit.
+            error: 500, 504, "reset" (break the connection) or "hang" (do not answer).
+        """
+        requests = Requests(verb, resource, copy, count, rate, seed)
+        return self.request_faults.lose_answer(requests, error)
+
+    def fail(
+        self,
+        error: int | str,
+        *,
+        verb: str = "",
+        resource: str = "",
+        copy: Copy = "",
+        count: int | None = None,
+        rate: float = 1.0,
+        seed: int = 0,
+    ) -> Injection:
+        """Reject requests with an error. The requests are not applied.
+
+        The keyword arguments select the requests, as in `ControlPlane.lose_answer`.
+
+        Args:
+            error: 409, 429, 500, 504, "reset" or "hang". With 409, the fault hits only updates and
+                patches that have a resourceVersion. With 504 or "hang", it does not hit watches.
+        """
+        requests = Requests(verb, resource, copy, count, rate, seed)
+        return self.request_faults.fail(requests, error)
+
+    def delay(
+        self,
+        delay_s: float,
+        *,
+        verb: str = "",
+        resource: str = "",
+        copy: Copy = "",
+        count: int | None = None,
+        rate: float = 1.0,
+        seed: int = 0,
+    ) -> Injection:
+        """Apply requests at once, but delay their answers by `delay_s`. Watches are not delayed.
+
+        The keyword arguments select the requests, as in `ControlPlane.lose_answer`.
+        """
+        requests = Requests(verb, resource, copy, count, rate, seed)
+        return self.request_faults.delay(requests, delay_s)
+
+    def silence_watch(self, *, resource: str = "", copy: Copy = "") -> Injection:
+        """Hold back the events of open watches until the fault is healed, so that caches go stale.
+
+        Raises FaultMissed if no open watch matches `resource` and `copy`.
+        """
+        injection, _ = self.request_faults.fall_behind("silence-watch", resource, copy)
+        return injection
+
+    def cut_watch(self, *, resource: str = "", copy: Copy = "", reset: bool = False) -> Injection:
+        """End open watches. Any events that `silence_watch` is holding back are dropped.
+
+        Raises FaultMissed if no open watch matches `resource` and `copy`.
+
+        Args:
+            reset: break the watches' connections, instead of ending the watches cleanly.
+        """
+        return self.request_faults.cut_watch(resource, copy, reset=reset)
+
+    def compact_watch(self, *, resource: str = "", copy: Copy = "") -> Injection:
+        """End open watches, as if their history had been compacted.
+
+        A client that tries to resume such a watch gets status 410 (Gone), until the client lists
+        the resource again.
+
+        Raises FaultMissed if no open watch matches `resource` and `copy`.
+        """
+        return self.request_faults.compact_watch(resource, copy)
+
+    def rollback(self, snapshot: Path) -> Injection:
+        """Restore a snapshot that ``etcd.snapshot()`` saved. All later writes are lost.
+
+        The method stops kube-apiserver, restores the snapshot with ``--bump-revision`` and
+        ``--mark-compacted``, and starts kube-apiserver again. Raises ValueError if the snapshot
+        cannot be restored.
+        """
+        flags = [f"--bump-revision={DEFAULT_BUMP}", "--mark-compacted"]
+        self.kill_apiserver()
+        try:
+            return restoring.restore(self.etcd, snapshot, flags)
+        finally:
+            if any(member.running for member in self.etcd.members):
+                self.start()
+
+    def cut_copy(self, copy: Copy = PROGRAM) -> Injection:
+        """Make all requests and watches of one copy hang.
+
+        When the fault is healed, the requests and watches continue, unless the copy has cancelled
+        them.
+        """
+        return self.request_faults.cut_copy(copy)
+
+    def refuse_copy(self, copy: Copy = PROGRAM) -> Injection:
+        """Break the connections of one copy, and refuse new ones until the fault is healed."""
+        return self.request_faults.refuse_copy(copy)
+
+    def kill_copy(self, copy: Copy = "", *, verb: str = "", resource: str = "") -> Injection:
+        """Kill a copy when it sends its next write, and drop that write. Healing restarts the copy.
+
+        The copy must come from `start_copy`. By default, the first copy to write is killed. `verb`
+        and `resource` select the write, as in `ControlPlane.lose_answer`. Writes to Leases and
+        Events do not trigger the kill. The method returns at once; `Injection.wait` waits for the
+        kill.
+        """
+        return self.request_faults.kill_copy(copy, verb, resource, lambda: not self._closed)
+
+    def pause_copy(self, copy: Copy) -> Injection:
+        """Freeze a copy with SIGSTOP until the fault is healed.
+
+        The copy must come from `start_copy`. Raises FaultMissed if it is not running.
+        """
+        return self.request_faults.pause_copy(copy)
+
+    def pause_holder(self) -> Injection:
+        """Freeze the holder of a Kubernetes Lease at its next write, and hold that write back.
+
+        The holder must be a copy from `start_copy`. Writes to Leases and Events do not trigger the
+        freeze. The method returns at once; `Injection.wait` waits for the freeze. Healing delivers
+        the write and resumes the copy.
+        """
+        return self.request_faults.pause_holder()
 
     def kill_apiserver(self) -> None:
         """Kill kube-apiserver. `start` restarts it on the same port."""
-        self._components[APISERVER].kill()
-        if self._proxy is not None:
-            self._proxy.refresh()
+        self.components[APISERVER].kill()
+        if self.proxy is not None:
+            self.proxy.refresh()
 
     def kubectl(self, *arguments: str, stdin: str | None = None) -> str:
         """Run kubectl, bypassing the proxy and its faults, and return the standard output.
 
         Raises ControlPlaneError if kubectl fails.
         """
-        direct = {"KUBECONFIG": str(self.direct_kubeconfig)} if self._proxy else {}
+        direct = {"KUBECONFIG": str(self.direct_kubeconfig)} if self.proxy else {}
         environment = child_environment(self.environment | direct)
         done = run_within([require(KUBECTL), *arguments], KUBECTL_S, environment, stdin or "")
         if done.returncode:
@@ -314,9 +451,9 @@ class ControlPlane:
 
     def report(self) -> str:
         """Return the last log lines of each component and copy, and each copy's last requests."""
-        programs = (*self._components.values(), *self._copies.values())
-        parts = [*(self._lacking() if self._nodes else ()), *(p.log_tail() for p in programs)]
-        for name, calls in (self._proxy.last_requests() if self._proxy else {}).items():
+        programs = (*self.components.values(), *self.copies.values())
+        parts = [*(self.lacking if self._nodes else ()), *(p.log_tail() for p in programs)]
+        for name, calls in (self.proxy.last_requests() if self.proxy else {}).items():
             last = map(describe, calls[-LOG_TAIL_LINES:])
             parts.append("\n  ".join([f"last requests of {name}:", *last]))
         return "\n".join(parts)
@@ -324,10 +461,10 @@ class ControlPlane:
     def close(self) -> None:
         """Kill all components and copies. The Kubernetes objects stay in `etcd`."""
         self._closed = True
-        for component in (*self._copies.values(), *reversed(self._components.values())):
+        for component in (*self.copies.values(), *reversed(self.components.values())):
             component.kill()
-        if self._proxy is not None:
-            self._proxy.close()
+        if self.proxy is not None:
+            self.proxy.close()
         if self._egress_proxy is not None:
             self._egress_proxy.close()
 

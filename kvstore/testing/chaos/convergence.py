@@ -7,7 +7,6 @@ from typing import Final
 
 from kvstore.client import ClientError
 from kvstore.cluster.cluster import Cluster
-from kvstore.cluster.kubernetes import faults
 from kvstore.cluster.kubernetes.control_plane import NODES, ControlPlane
 from kvstore.cluster.recording.run import Change
 from kvstore.pb.kv_pb2 import KeyValue
@@ -47,7 +46,7 @@ class Convergence:
         self._plane = plane
         self._deleted = set(deleted)
         managers = (
-            ("kubelet" if name == NODES else name for name in plane._components) if plane else ()
+            ("kubelet" if name == NODES else name for name in plane.components) if plane else ()
         )
         self._reader = Reader(plan.ignored, {*managers, *_OF_KUBE_APISERVER})
         self.has_changes = False
@@ -110,7 +109,7 @@ class Convergence:
                     key = pairs[-1].key + b"\0" if more else key
         except ClientError:
             return None
-        self._deleted |= faults.proxy(self._plane).deleted() if self._plane else set()
+        self._deleted |= self._plane.request_faults.proxy.deleted() if self._plane else set()
         return await asyncio.to_thread(self._reader.state, pairs, tuple(self._deleted))
 
 

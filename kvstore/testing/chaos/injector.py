@@ -9,7 +9,6 @@ from typing import Final
 
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.faults.backend import Copy
-from kvstore.cluster.kubernetes import faults as request_faults
 from kvstore.cluster.kubernetes.control_plane import ControlPlane
 from kvstore.cluster.proxies.rpcs.activity import Activity, Need
 from kvstore.cluster.recording import records
@@ -55,7 +54,7 @@ class Injector:
         """Need -> when a routine call last met it. None except in a strict run on etcd."""
         self._missed: dict[Need, int] = {}
         """Need -> when a fault with that need last ended without hitting anything."""
-        self._settling = Settling(request_faults.proxy(plane), activity) if plane else None
+        self._settling = Settling(plane.request_faults.proxy, activity) if plane else None
         self._closing_due: float | None = None
         """When the regular faults ended and the closing faults became due (monotonic time)."""
 

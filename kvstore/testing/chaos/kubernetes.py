@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 from typing import Final
 
 from kvstore.cluster.cluster import Cluster
-from kvstore.cluster.kubernetes import faults, leadership, manifests
+from kvstore.cluster.kubernetes import leadership, manifests
 from kvstore.cluster.kubernetes.control_plane import ControlPlane, store_flags
 from kvstore.cluster.kubernetes.programs import APISERVER
 from kvstore.cluster.proxies.rpcs.activity import MAX_START_S, Activity, Need
@@ -37,10 +37,10 @@ def control_plane(plan: Plan, cluster: Cluster, progress: Progress) -> Iterator[
     with ControlPlane(cluster, nodes=plan.nodes, request_faults=True, _store=store) as plane:
         with interrupts.raising():
             plane.start()
-            for sentence in plane._lacking() if plan.nodes else ():
+            for sentence in plane.lacking if plan.nodes else ():
                 progress.say(sentence)
             progress.phase("applying the objects")
-            manifests.install(plane._api, plan.manifests)
+            manifests.install(plane.api, plan.manifests)
         yield plane
 
 
@@ -59,7 +59,7 @@ class Deployment:
         self._nemesis = nemesis
         self._recorder = recorder
         self._activity = activity
-        self._proxy = faults.proxy(plane)
+        self._proxy = plane.request_faults.proxy
         self._proxy.follow(recorder, activity)
         self._starting = 0
         self._tasks: set[asyncio.Task[None]] = set()

@@ -11,7 +11,6 @@ from typing import Final
 from jepsen.rounds.recorder import Recorder as History
 from jepsen.verdict import Finding
 from kvstore.cluster.cluster import Cluster
-from kvstore.cluster.kubernetes import faults as request_faults
 from kvstore.cluster.kubernetes.control_plane import ControlPlane
 from kvstore.cluster.kubernetes.programs import APISERVER
 from kvstore.cluster.proxies.rpcs.activity import Activity
@@ -237,7 +236,7 @@ class Run:
                 if interrupts.received():  # the signal may have reached the program too
                     copy.exits[-1] = replace(copy.exits[-1], failed=False)
                     return
-                (request_faults.proxy(self.plane) if self.plane else self._proxy).forget(copy.name)
+                (self.plane.request_faults.proxy if self.plane else self._proxy).forget(copy.name)
                 if self.restarts.follows(copy, code):
                     # Faults may hit a restarting copy, unless --ready or --supervised delays them.
                     if self.plan.ready or (self.plan.supervised and not deployment):

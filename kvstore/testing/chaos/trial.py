@@ -74,7 +74,7 @@ def _run(plan: Plan, progress: Progress, phases: _Phases, stack: contextlib.Exit
 
 async def _trial(run: Run, phases: _Phases) -> Outcome:
     if run.plane and run.plan.nodes:
-        run.outcome.notes += run.plane._lacking()
+        run.outcome.notes += run.plane.lacking
     return await run.through(partial(phases, run))
 
 

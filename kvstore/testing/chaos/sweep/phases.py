@@ -33,8 +33,8 @@ async def sweep(run: Run) -> None:
     """Fill in the run's outcome. Raises Untested, ControlPlaneError."""
     assert run.plane is not None
     try:  # these calls block the event loop, so the program cannot start meanwhile
-        usable, notes = samples.read(run.plane._api, run.plan.manifests, run.plan.updates)
-        nodes.enlarge(run.plane._api, run.plan.nodes)  # so that the pods of all instances fit
+        usable, notes = samples.read(run.plane.api, run.plan.manifests, run.plan.updates)
+        nodes.enlarge(run.plane.api, run.plan.nodes)  # so that the pods of all instances fit
     except (Refused, ApiError) as refused:
         raise ControlPlaneError(str(refused)) from None
     if not usable:

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 from urllib.parse import quote
 
-from kvstore.cluster.kubernetes import faults, manifests
+from kvstore.cluster.kubernetes import manifests
 from kvstore.cluster.kubernetes.api import ApiError, Object
 from kvstore.cluster.recording import requests
 from kvstore.nemesis.kubernetes_kinds import past_lease_s
@@ -54,8 +54,8 @@ class Workload:
     def __init__(self, run: Run, all_samples: Sequence[Sample]) -> None:
         assert run.plane is not None
         self.run = run
-        self._api = run.plane._api
-        self._proxy = faults.proxy(run.plane)
+        self._api = run.plane.api
+        self._proxy = run.plane.request_faults.proxy
         self.instances = Instances(all_samples)
         self.parts = Parts(self.instances)
         self.writes = Writes(self.instances, run.plan.fault_s)
