@@ -151,8 +151,8 @@ class ControlPlane:
             self.components[NODES] = self._component(NODES, program, variables)
         effects = {CONTROLLER_MANAGER: "a Deployment gets no pods at all"}
         effects |= {SCHEDULER: "a pod needs a nodeName"} if nodes else {}
+        # For the user: one sentence on the effect of each component that is missing.
         self.lacking = [f"Without {k}, {what}." for k, what in effects.items() if k not in commands]
-        """A sentence on the effect of each component that is missing."""
 
     def _component(
         self,
