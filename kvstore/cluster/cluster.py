@@ -464,9 +464,7 @@ class Cluster(BaseCluster):
         others = {leader, *self.followers()} - {victim}
         if 2 * len(others) <= len(self.numbers):
             raise FaultMissed(f"lag needs a majority of members besides {name}")
-        lagging.log_index(
-            self, min(others), "first"
-        )  # fail before the kill if the metric is missing
+        lagging.log_index(self, min(others), "first")  # without the metric, fail before the kill
         injection = self.kill(victim)
         injection.detail = "until it needs a snapshot"
         try:
