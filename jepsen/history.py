@@ -26,8 +26,6 @@ from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-import grpc
-
 from kvstore.cluster.recording.records import Fault, Sample
 from kvstore.system.files import atomic_write
 
@@ -94,11 +92,6 @@ class CallError:
     error: str
     fields: list[str]
     """The fields of the request that decide which errors it can get, as far as they are set."""
-
-
-def error_text(error: grpc.RpcError) -> str:
-    """Return an error in the form that records have."""
-    return f"{error.code().name}: {error.details() or ''}"[:200]
 
 
 type Record = Op | Fault | Sample | CallCount | CallError

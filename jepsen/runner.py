@@ -20,7 +20,7 @@ from jepsen import generator, history
 from jepsen.episodes import runner as episodes
 from jepsen.rounds import security
 from jepsen.rounds.agreement import Agreement
-from jepsen.rounds.final_checks import faults_found, scan_logs
+from jepsen.rounds.final_checks import faults_found, recovery, scan_logs
 from jepsen.rounds.judging import idle_workloads, judge
 from jepsen.rounds.load import POLL_S, Load
 from jepsen.rounds.recorder import Recorder
@@ -34,12 +34,13 @@ from kvstore.cluster.processes.scratch import scratch_directory
 from kvstore.cluster.processes.server_version import is_kvstore
 from kvstore.cluster.recording.records import Sample, Validity
 from kvstore.nemesis import interrupts, tuning
-from kvstore.nemesis.driver import Nemesis, NotStarted, Timed, start_cluster
-from kvstore.nemesis.faults import ALL_FAULTS, FAMILIES, FAULTS, RACES, Fault
-from kvstore.nemesis.faults.base import all_running
-from kvstore.nemesis.faults.processes import KillOne
+from kvstore.nemesis.catalogue import FAULTS, SERVER_MIX
+from kvstore.nemesis.driver import Nemesis, NotStarted, Timed, all_running, start_cluster
+from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.progress import LinesOnly, Progress
+from kvstore.nemesis.real_scene import RealScene
 from kvstore.nemesis.sampling import sample_forever
+from kvstore.nemesis.script_run import ScriptRun
 
 FAULT_FREE_S = 5.0
 """Longest time without faults at the start: some bugs need a store that was never compacted."""
@@ -87,7 +88,7 @@ class Plan:
 
     seed: int
     workloads: tuple[str, ...] = tuple(WORKLOADS)
-    faults: tuple[str, ...] = tuple(FAULTS)
+    faults: tuple[str, ...] = SERVER_MIX
     size: int = 3
     seconds: float = 60.0
     fault_s: float = 4.0
@@ -137,7 +138,7 @@ def run(
     So is each finding of an episode, with the command that `narrow` returns for it.
     """
     plan.directory.mkdir(parents=True, exist_ok=True)
-    kinds = [ALL_FAULTS[name] for name in plan.faults]
+    kinds = [FAULTS[name] for name in plan.faults]
     progress = progress or LinesOnly(say)
     left_out = {}
     if (plan.episodes_s or plan.episode) and (why := episodes.obstacle(plan.episode_flags)):
@@ -237,8 +238,7 @@ class _Run:
         except interrupts.Interrupted:
             self.progress.fault("")
             self.progress.phase("stopping")
-            outages = Verdict("recovery", Validity.VALID)
-            outages.add(self.nemesis.outages)
+            outages = recovery(self.nemesis.outages)
             verdicts = [each for each in (outages, self.agreement.verdict) if each.findings]
         finally:
             self.nemesis.stop.set()
@@ -251,7 +251,7 @@ class _Run:
 
     async def _run(self) -> list[Verdict]:
         plan = self.plan
-        kinds = self.nemesis.available(ALL_FAULTS[name] for name in plan.faults)
+        kinds = self.nemesis.available(FAULTS[name] for name in plan.faults)
         await self.load.start(plan.seed, plan.clients, plan.rate)
         self.progress.phase("injecting faults", None if plan.in_order else plan.seconds)
         end = asyncio.get_running_loop().time() + plan.seconds
@@ -268,7 +268,7 @@ class _Run:
         else:
             await self._await_enough_operations()
         self.progress.phase("healing")
-        verdicts = await self.nemesis.recover()
+        verdicts = [await self._recover()]
         is_broken = self.nemesis.is_down or self.differs or not all_running(self.cluster)
         if is_broken:  # last reads would only time out
             return [*verdicts, self.agreement.verdict]
@@ -279,11 +279,14 @@ class _Run:
         members_agree = all(finding.until for finding in self.agreement.verdict.findings)
         if self.postponed and members_agree:
             await self._mix_transactions(self.postponed, kinds)
-            verdicts = await self.nemesis.recover()
+            verdicts = [await self._recover()]
             of_clients = await self.load.finish()
         return [*verdicts, *of_clients, self.agreement.verdict]
 
-    async def _mix_transactions(self, workload: Requests, kinds: Sequence[type[Fault]]) -> None:
+    async def _recover(self) -> Verdict:
+        return recovery(await self.nemesis.recover(), len(self.nemesis.scenes))
+
+    async def _mix_transactions(self, workload: Requests, kinds: Sequence[Kind]) -> None:
         """Send mixed transactions. If the members still agree, go on while one restarts."""
         self.progress.phase("last transactions")
         workload.allow_mixed_transactions(True)
@@ -296,18 +299,20 @@ class _Run:
         await self.load.finish()
         when = "after transactions that write and read at a revision"
         differing = await self.agreement.compare(self.load.connections, when)
-        may_kill = KillOne in kinds and not self.plan.in_order and not self.nemesis.unfinished
+        may_kill = (
+            FAULTS["kill"] in kinds and not self.plan.in_order and not self.nemesis.unfinished
+        )
         if may_kill and not differing:
             await self.load.resume(workload, self.plan.seed, self.plan.clients, self.plan.rate)
             await self._pause()
-            await self._round([KillOne])
+            await self._round([FAULTS["kill"]])
 
-    def _rounds(self, kinds: Sequence[type[Fault]], end: float) -> Iterator[generator.Round]:
+    def _rounds(self, kinds: Sequence[Kind], end: float) -> Iterator[generator.Round]:
         """Yield rounds of faults until the time is up and all required kinds were injected."""
         plan = self.plan
         clock = asyncio.get_running_loop().time
         required = generator.possible(plan.required, kinds)
-        must_hit = generator.possible(FAMILIES, kinds)
+        must_hit = generator.possible(generator.FAMILIES, kinds)
         if plan.owes_work:
             dealt = generator.dealt(plan.seed, kinds, required)
             required.update(dealt)
@@ -331,8 +336,8 @@ class _Run:
                 for kind in first_tries:
                     yield from self._further_tries(kind, must_hit=kind.name in must_hit)
 
-    def _further_tries(self, kind: type[Fault], *, must_hit: bool) -> Iterator[generator.Round]:
-        if self.plan.owes_work and kind.name in RACES:
+    def _further_tries(self, kind: Kind, *, must_hit: bool) -> Iterator[generator.Round]:
+        if self.plan.owes_work and kind.name in generator.RACES:
             yield from ([kind] for _ in range(TRIES - 1) if not self.nemesis.outages)
         elif must_hit:
             yield from ([kind] for _ in range(REPEATS) if not self._has_hit(kind.name))
@@ -345,7 +350,8 @@ class _Run:
         nemesis = self.nemesis
         faults = [self._draw(kind) for kind in kinds]
         faults[0] = faults[0]._replace(delay_s=0.0)
-        self.load.allow_compactions(not any(each.fault._needs_history for each in faults))
+        needs_history = any(self.random.random() < kind.needs_history for kind in kinds)
+        self.load.allow_compactions(not needs_history)
         await nemesis.inject_together(faults)
         serves = all_running(self.cluster) and not nemesis.is_down
         differing: list[str] = []
@@ -365,13 +371,13 @@ class _Run:
         is_whole = len(self.cluster.numbers) == self.plan.size
         return not nemesis.unfinished or (is_whole and bool(nemesis.ended))
 
-    def _draw(self, kind: type[Fault]) -> Timed:
-        fault = kind(self.cluster, Random(self.random.random()))
-        fault.stopped = self.nemesis.stop.is_set
-        seconds = self.random.uniform(0.5, 1.5) * self.plan.fault_s * kind.length
-        return Timed(
-            fault, seconds, self.random.uniform(0.0, min(OVERLAP_S, self.plan.fault_s / 4))
-        )
+    def _draw(self, kind: Kind) -> Timed:
+        random = Random(self.random.random())
+        scene = RealScene(self.cluster, random, random, has_program=False)
+        scene.stopped = self.nemesis.stop.is_set
+        scene.usual_s = self.random.uniform(0.5, 1.5) * self.plan.fault_s
+        delay_s = self.random.uniform(0.0, min(OVERLAP_S, self.plan.fault_s / 4))
+        return Timed(ScriptRun(kind, scene), scene.usual_s * kind.length, delay_s)
 
     async def _pause(self) -> None:
         await asyncio.sleep(self.random.uniform(0.5, 1.5) * self.plan.pause_s)
@@ -386,16 +392,16 @@ class _Run:
                     await asyncio.sleep(1.0)
 
     def _judge(self) -> list[Verdict]:
-        done = self.nemesis.done
+        scenes = self.nemesis.scenes
         samples = [record for record in self.recorder.records if isinstance(record, Sample)]
-        verdicts = [scan_logs(self.cluster, done, self.nemesis.ended, samples)]
-        verdicts += faults_found(done, self.nemesis.unfinished)
+        verdicts = [scan_logs(self.cluster, scenes, self.nemesis.ended, samples)]
+        verdicts += faults_found(scenes, self.nemesis.unfinished)
         try:
             with interrupts.raising():
                 worth, *others = judge(self.recorder.records, self.workloads)
         except interrupts.Interrupted:  # the checkers are slow, and `jepsen.cli.check` can run them
             return [each for each in verdicts if each.findings]
-        if self.plan.faults and not done:
+        if self.plan.faults and not scenes:
             verdicts.append(Verdict("faults", Validity.UNKNOWN, note="no requested fault came"))
         if missed := sorted(name for name in self.owed if not self._has_hit(name)):
             shortfall = f"these faults had no effect: {', '.join(missed)}"

@@ -8,27 +8,22 @@ from jepsen.cli.server_command import TERMS
 from jepsen.workloads import ALL_WORKLOADS
 from kvstore.cli.chaos import program_options
 from kvstore.cli.parser import Parser
-from kvstore.nemesis.faults import (
-    ALL_FAULTS,
-    FOR_CONTROLLERS,
-    FOR_PROGRAMS,
-    KUBERNETES_MIX,
-    PROGRAM_MIX,
-)
+from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS, KUBERNETES_MIX, PROGRAM_MIX
 
 
-def _described(kinds: Mapping[str, type]) -> str:
-    """Return each name with the first line of its class's docstring."""
-    return "".join(
-        f"  {name:22} {(kind.__doc__ or '').strip().splitlines()[0]}\n"
-        for name, kind in kinds.items()
-    )
+def _described(meanings: Mapping[str, str]) -> str:
+    return "".join(f"  {name:22} {meaning}\n" for name, meaning in meanings.items())
+
+
+def _workload_list() -> str:
+    docstrings = {name: workload.__doc__ or "" for name, workload in ALL_WORKLOADS.items()}
+    return _described({name: text.partition("\n")[0] for name, text in docstrings.items()})
 
 
 def _fault_lists() -> str:
-    mix = {name: FOR_PROGRAMS[name] for name in PROGRAM_MIX}
-    kubernetes = {name: FOR_CONTROLLERS[name] for name in KUBERNETES_MIX}
-    others = {n: kind for n, kind in ALL_FAULTS.items() if n not in mix and n not in kubernetes}
+    mix = {name: FAULTS[name].meaning for name in PROGRAM_MIX}
+    kubernetes = {name: FOR_CONTROLLERS[name].meaning for name in KUBERNETES_MIX}
+    others = {name: kind.meaning for name, kind in FAULTS.items() if name not in mix | kubernetes}
     return (
         f"default faults with a command:\n{_described(mix)}\n"
         f"default faults with --kubernetes:\n{_described(kubernetes)}\n"
@@ -63,7 +58,7 @@ guarantees.
 
 Exit codes: 0 valid (passed), 1 invalid (failed), 2 bad options or failure to
 start, 3 unknown (inconclusive), 130 or 143 interrupted by SIGINT or SIGTERM.""",
-        epilog=f"without a command, {TERMS}\nworkloads:\n{_described(ALL_WORKLOADS)}",
+        epilog=f"without a command, {TERMS}\nworkloads:\n{_workload_list()}",
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     server_options.add(chaos_parser)
@@ -83,7 +78,7 @@ def parse(arguments: Sequence[str]) -> tuple[list[str], argparse.Namespace, list
     options, unknown = chaos_parser.parse_known_args(words)
     if unknown:
         hint = "" if unknown[0].startswith("-") else "; write -- before a command"
-        if unknown[0] in {*ALL_FAULTS, *ALL_WORKLOADS}:
+        if unknown[0] in {*FAULTS, *ALL_WORKLOADS}:
             hint = "; separate names with commas, and write -- before a command"
         chaos_parser.error(f"unrecognized arguments: {' '.join(unknown)}{hint}")
     if options.list_faults:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
+from jepsen.generator import IN_EVERY_RUN
 from jepsen.workloads import ALL_WORKLOADS, WORKLOADS
 from jepsen.workloads.users import Users
 from kvstore.cli.chaos.options import (
@@ -17,13 +18,8 @@ from kvstore.cli.chaos.options import (
     names_among,
 )
 from kvstore.cli.option_types import above_zero, whole
-from kvstore.nemesis.catalogue import KINDS
-from kvstore.nemesis.faults import (
-    ALL_FAULTS,
-    FAULTS,
-    IN_EVERY_RUN,
-    cluster_options,
-)
+from kvstore.nemesis.catalogue import FAULTS, SERVER_MIX
+from kvstore.nemesis.driver import cluster_options
 from kvstore.nemesis.kind import Requires
 from kvstore.text import quantities
 
@@ -93,8 +89,8 @@ def add(parser: argparse.ArgumentParser) -> None:
     )
     parser.add_argument(
         "--faults",
-        type=names_among(ALL_FAULTS),
-        default=tuple(FAULTS),
+        type=names_among(FAULTS),
+        default=SERVER_MIX,
         help="inject only these kinds of fault, comma-separated; see --list-faults",
     )
     parser.add_argument(
@@ -166,10 +162,10 @@ def complete(parser: argparse.ArgumentParser, options: argparse.Namespace) -> No
         parser.error("an episode draws its own fault and requests: omit --faults and --workloads")
     if options.episode and options.seed is None:
         parser.error("--episode needs the --seed of the run whose episode it repeats")
-    options.faults = options.faults or tuple(FAULTS)
-    kinds = [ALL_FAULTS[name] for name in options.faults]
+    options.faults = options.faults or SERVER_MIX
+    kinds = [FAULTS[name] for name in options.faults]
     for kind in kinds:
-        if kind.name in KINDS and KINDS[kind.name].requires is Requires.PROGRAM:
+        if Requires.PROGRAM in kind.requires:
             parser.error(f"the fault {kind.name} works only with -- COMMAND")
     if options.network == "namespaces" and "call_faults" in cluster_options(kinds):
         parser.error("faults on calls work only with --network=proxies")

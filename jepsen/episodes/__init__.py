@@ -9,9 +9,10 @@ An episode has a single client, and stops before it looks:
     survey     every member answers every read, before anything writes
     clean-up   further requests, which show whether the recovered state also behaves
 
-With one client and no fault in flight, exactly one answer is right. `model` computes it, and
-`session` compares each answer with it. The model knows nothing of faults, which is the whole rule.
+With one client and no fault in flight, exactly one answer is right. `jepsen.model` computes it,
+and `session` compares each answer with it. The model knows nothing of faults, which is the whole
+rule.
 
-`draws` has the requests, `faults` the faults, `survey` the reads, `episode` puts them in order, and
-`runner` runs episodes until the time is up.
+`draws` has the requests, `faults` lists the faults, and `survey` has the reads. `episode` puts them
+in order, and `runner` runs episodes until the time is up.
 """

@@ -1,6 +1,5 @@
 """One episode, which its seed and its number determine; see the package's docstring."""
 
-import contextlib
 from collections.abc import Sequence
 from random import Random
 from typing import Final
@@ -28,7 +27,7 @@ _MAX_HISTORY_BYTES: Final = 100_000
 """A longer history is compacted after its episode, since every later survey would read it."""
 
 
-def fault_of(seed: int, number: int, size: int) -> faults.FaultKind:
+def fault_of(seed: int, number: int, size: int) -> faults.EpisodeFault:
     """Return an episode's fault. Consecutive episodes go through all kinds, by their weights."""
     kinds = [kind for kind in faults.possible(size) for _ in range(kind.weight)]
     passes, position = divmod(number - 1, len(kinds))
@@ -63,17 +62,17 @@ class Episode:
         session.state.store.forget_compacted()
         try:
             victim = self._draw_victim()
-            if self.fault.script is faults.lag and self._random.random() < _MISSES_ALL:
+            if self.fault in faults.LAGS and self._random.random() < _MISSES_ALL:
                 missed = [RequestKind("set-up", lambda _: self._set_up(), 1)]
             else:
                 missed = []
                 self._set_up()
                 self._prime(victim)
             self.focus = len(session.steps)
-            self._inject(self.fault.script, victim, [*missed, *self._few_requests()])
-            if self.fault.script is not faults.no_fault:
+            self._inject(self.fault, victim, [*missed, *self._few_requests()])
+            if self.fault is not faults.NO_FAULT:
                 [sequel] = self._random.choices([*faults.SEQUELS], [*faults.SEQUELS.values()])
-                if sequel is not faults.no_fault:
+                if sequel is not faults.NO_FAULT:
                     self._inject(sequel, victim, [])
             self._clean_up()
         finally:
@@ -97,7 +96,7 @@ class Episode:
             users.populate(self._next_draws())
         leases.grant(self._next_draws())
         length = random.randint(*_SET_UP)
-        self._send_any(length * (_WITHOUT_FAULT if self.fault.script is faults.no_fault else 1))
+        self._send_any(length * (_WITHOUT_FAULT if self.fault is faults.NO_FAULT else 1))
         if random.random() < 0.7:
             operations.disarm(self._next_draws())
 
@@ -131,14 +130,16 @@ class Episode:
         # An expiry changes the state at an unknown time, so no request may follow it.
         return [k for k in chosen if k.weight] + [k for k in chosen if not k.weight][:1]
 
-    def _inject(self, script: faults.Script, victim: int, requests: Sequence[RequestKind]) -> None:
+    def _inject(
+        self, fault: faults.EpisodeFault, victim: int, requests: Sequence[RequestKind]
+    ) -> None:
         """Inject a fault around the requests, and read every member; without any, the victim."""
         session = self._session
         random = Random(self._random.random())
-        with contextlib.contextmanager(script)(session, victim, random):
+        with faults.around_requests(fault, session, victim, random):
             for kind in requests:
                 kind.send(self._next_draws())
-            if script in faults.SEND_REQUESTS:
+            if fault.sends_requests:
                 await_expiries(session)
             if random.random() < 0.3 and requests and requests[-1].weight:
                 survey(session, session.present[:1], self._draws.keys)
@@ -148,7 +149,7 @@ class Episode:
             for stream in self._draws.watches:
                 stream.await_events()
         except Violation as violation:
-            if script is faults.no_fault:
+            if fault is faults.NO_FAULT:
                 raise
             violation.kind = outcomes.CHANGED
             raise

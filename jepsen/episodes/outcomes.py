@@ -56,6 +56,10 @@ class Unanswered(Exception):
         self.kind = kind
 
 
+class Unavailable(Exception):
+    """The fault cannot be injected here. The text says why."""
+
+
 class Stopped(Exception):
     """The run was interrupted."""
 

@@ -27,7 +27,7 @@ import grpc
 
 from jepsen.episodes import faults, outcomes, steps
 from jepsen.episodes.episode import Episode, fault_of
-from jepsen.episodes.outcomes import Stopped, Unanswered, Violation
+from jepsen.episodes.outcomes import Stopped, Unanswered, Unavailable, Violation
 from jepsen.episodes.session import Session, Tally
 from jepsen.model.state import Limits
 from jepsen.rounds.final_checks import crash_in
@@ -313,7 +313,7 @@ class _Run:
                 with self._reporting:
                     self._report(violation, session, episode, number)
                 return violation
-            if isinstance(error, faults.Unavailable):
+            if isinstance(error, Unavailable):
                 self._impossible.add(episode.fault.name)
             if earlier or not _deserves_retry(error):
                 self._abandon(number, error)
@@ -420,7 +420,7 @@ def _as_violation(
         if earlier is not None and earlier.rpc == error.rpc and error.is_steady:
             return Violation(error.kind, f"{error}, on two clusters", error.rpc)
         return None
-    if isinstance(error, faults.Unavailable | grpc.RpcError | OSError):
+    if isinstance(error, Unavailable | grpc.RpcError | OSError):
         return None
     raise error
 

@@ -28,7 +28,7 @@ from kvstore.cluster.members import probes
 from kvstore.cluster.processes.launch import POLL_S
 from kvstore.cluster.processes.server_version import is_kvstore
 from kvstore.nemesis import tuning
-from kvstore.nemesis.faults.base import RECOVERY_S
+from kvstore.nemesis.real_scene import RECOVERY_S
 from kvstore.pb import rpc_pb2
 
 ATTEMPTS: Final = 3

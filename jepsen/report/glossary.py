@@ -3,7 +3,7 @@
 import re
 from typing import Final
 
-from kvstore.nemesis.faults import ALL_FAULTS
+from kvstore.nemesis.catalogue import FAULTS
 
 CHECKS: Final = {
     "run": "the run came to its end, and its history was checked",
@@ -75,4 +75,4 @@ def bare(message: str) -> str:
 
 def fault(name: str) -> str:
     """Return what a kind of fault does, or "" for an unfamiliar one."""
-    return (ALL_FAULTS[name].__doc__ or "").partition("\n")[0] if name in ALL_FAULTS else ""
+    return FAULTS[name].meaning if name in FAULTS else ""

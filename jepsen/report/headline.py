@@ -12,7 +12,7 @@ from jepsen.report.circumstances import describe, time_of
 from jepsen.report.harm import harm_of
 from jepsen.verdict import Finding, Verdict, worst
 from kvstore.cluster.recording.records import Fault, Validity
-from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.catalogue import SERVER_MIX
 from kvstore.text.words import count, duration, printable
 
 MAX_SENTENCE: Final = 300
@@ -124,7 +124,7 @@ def tried(records: Sequence[Record]) -> str:
     if not names:
         return f"{operations} without any fault"
     used = len(set(names))
-    total = len({*FAULTS, *names})
+    total = len({*SERVER_MIX, *names})
     kinds = f"all {total} kinds" if used == total else f"{count(used, 'kind')}, out of {total}"
     return f"{operations} under {count(len(names), 'fault')} of {kinds}"
 

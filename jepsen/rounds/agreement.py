@@ -18,7 +18,7 @@ from jepsen.rounds.client import Connection, Failed
 from jepsen.verdict import Finding, Verdict
 from kvstore.api import errors
 from kvstore.cluster.recording.records import Validity
-from kvstore.nemesis.faults.base import RECOVERY_S
+from kvstore.nemesis.real_scene import RECOVERY_S
 
 ATTEMPTS: Final = 10
 CONFIRMATIONS: Final = 5

@@ -18,9 +18,10 @@ from google.protobuf.message import Message
 
 from jepsen.checkers.calls import OPERATOR, RUN
 from jepsen.checkers.explanations import DECISIVE_FIELDS, by_fault
-from jepsen.history import CallCount, CallError, Record, error_text
+from jepsen.history import CallCount, CallError, Record
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import Rpcs
+from kvstore.cluster.credentials.rpc_errors import error_text
 from kvstore.pb import rpc_pb2
 
 _sender: ContextVar[str] = ContextVar("sender", default=RUN)

@@ -13,14 +13,14 @@ from typing import Any, Final
 import grpc
 import grpc.aio
 
-from jepsen.history import Outcome, error_text
+from jepsen.history import Outcome
 from jepsen.rounds.call_log import CallLog
 from jepsen.rounds.login import Login
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import OPTIONS, Rpcs, Tls, never_sent
 from kvstore.client.credentials import TlsFiles
 from kvstore.cluster.credentials.admin import Metadata
-from kvstore.cluster.credentials.rpc_errors import STALE_TOKEN
+from kvstore.cluster.credentials.rpc_errors import STALE_TOKEN, error_text
 from kvstore.cluster.credentials.security import ROOT
 from kvstore.pb import election_pb2, rpc_pb2
 

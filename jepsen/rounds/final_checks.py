@@ -1,13 +1,13 @@
 """Checks after a run that need more than the history: members' logs, and what faults saw."""
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 from jepsen.verdict import Finding, Verdict
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.recording.records import Sample, Validity
-from kvstore.nemesis.faults import Done
+from kvstore.nemesis.real_scene import Anomaly, RealScene
 
 _CRASH = re.compile(
     rb'"level":"(?:fatal|critical|panic)"(?:.*?"msg":"([^"]*)")?'
@@ -19,17 +19,20 @@ _CRASH = re.compile(
 
 
 def scan_logs(
-    cluster: Cluster, done: Sequence[Done], ended: Sequence[Finding], samples: Sequence[Sample] = ()
+    cluster: Cluster,
+    scenes: Sequence[RealScene],
+    ended: Sequence[Anomaly],
+    samples: Sequence[Sample] = (),
 ) -> Verdict:
     """Check that no member ended, or logged a traceback or a fatal error, except through a fault.
 
     Args:
-        done: faults, with the log sections that they excuse.
+        scenes: those of the faults, with the log sections that they excuse.
         ended: findings about members that ended by themselves.
         samples: they tell when a line was logged.
     """
-    findings = list(ended)
-    excused = [excuse for fault in done for excuse in fault.excused]
+    findings = _as_findings(ended)
+    excused = [excuse for scene in scenes for excuse in scene.excused]
     for member in cluster.members:
         if not member.log_path.exists():
             continue  # adding this member failed, so it never started
@@ -60,17 +63,28 @@ def _time_of_line(name: str, offset: int, samples: Sequence[Sample]) -> int | No
     return next((time for time, size in sizes.items() if size > offset), max(sizes, default=None))
 
 
-def faults_found(done: Sequence[Done], unfinished: str = "") -> list[Verdict]:
+def faults_found(scenes: Sequence[RealScene], unfinished: str = "") -> list[Verdict]:
     """Return the verdict on what faults checked themselves, such as snapshots, if they did.
 
     Args:
         unfinished: why a fault did not work. Without a finding, the verdict is then unknown.
     """
-    findings = [finding for fault in done for finding in fault.findings]
-    checked = sum(fault.checked for fault in done)
+    findings = _as_findings(each for scene in scenes for each in scene.anomalies)
+    checked = sum(scene.checked for scene in scenes)
     if not (findings or checked or unfinished):
         return []
     validity = Validity.UNKNOWN if unfinished else Validity.VALID
     verdict = Verdict("faults", validity, checked, note=unfinished)
     verdict.add(findings)
     return [verdict]
+
+
+def recovery(outages: Sequence[Anomaly], faults: int = 0) -> Verdict:
+    """Return the verdict on whether the members served again after each of the faults."""
+    verdict = Verdict("recovery", Validity.VALID, 0 if outages else faults)
+    verdict.add(_as_findings(outages))
+    return verdict
+
+
+def _as_findings(anomalies: Iterable[Anomaly]) -> list[Finding]:
+    return [Finding(each.kind, each.text, time=each.time) for each in anomalies]

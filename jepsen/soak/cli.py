@@ -16,7 +16,8 @@ from typing import Final
 
 from jepsen.soak.rounds import Ended, Round, RoundResult, rounds, run_round
 from kvstore.cli.parser import Parser
-from kvstore.nemesis.faults import FAULTS, power_disk
+from kvstore.nemesis.catalogue import SERVER_MIX
+from kvstore.nemesis.faults import power_disk
 from kvstore.text import quantities
 
 CHAOS_S: Final = 90.0
@@ -62,7 +63,7 @@ def main(arguments: Sequence[str]) -> int:
     if why:
         say(f"left out: power cuts ({why})")
     say(f"seed {seed}, in {directory}")
-    plan = rounds(seed, tuple(FAULTS), directory, options.chaos_seconds, power=not why)
+    plan = rounds(seed, tuple(SERVER_MIX), directory, options.chaos_seconds, power=not why)
     return soak(plan, time.monotonic() + 60 * options.minutes, directory, say)
 
 

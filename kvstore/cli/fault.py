@@ -18,7 +18,7 @@ from kvstore.cli.local.fault_socket import Request, Response, connect, send_requ
 from kvstore.cli.local.options_file import stored_flags
 from kvstore.cli.parser import Parser
 from kvstore.cluster.credentials.security import ROOT
-from kvstore.nemesis.catalogue import CATALOGUE, OFFERED
+from kvstore.nemesis.catalogue import FAULTS, METHODS
 from kvstore.text import quantities
 
 EXIT_INTERRUPTED: Final = 130
@@ -43,8 +43,8 @@ def parser() -> Parser:
     parser.add_argument("--data-dir", type=Path, metavar="DIR", help=data_dir_help)
     parser.set_defaults(for_s=None, user="", password="")
     commands = parser.add_subparsers(dest="name", metavar="NAME", required=True, title="commands")
-    for name in (*CATALOGUE, *_OWN_COMMANDS):
-        if fault := CATALOGUE.get(name):
+    for name in (*METHODS, *_OWN_COMMANDS):
+        if fault := METHODS.get(name):
             summary = fault_options.summary(fault)
             description = fault_options.description(fault)
         else:
@@ -52,7 +52,7 @@ def parser() -> Parser:
         command = commands.add_parser(name, help=summary, description=description)
         if fault:
             fault_options.add_parameters(command, fault)
-        if fault and not OFFERED[name].instant:
+        if fault and not FAULTS[name].instant:
             command.add_argument(
                 "--for",
                 dest="for_s",
@@ -61,7 +61,7 @@ def parser() -> Parser:
                 help="heal the fault this long after its injection, such as 10s; the command does"
                 " not wait for that",
             )
-        if name == "heal" or (fault and OFFERED[name].as_root):
+        if name == "heal" or (fault and FAULTS[name].as_root):
             for flag, text in (("user", "root or root:PASSWORD"), ("password", "root's password")):
                 variable = f"ETCDCTL_{flag.upper()}"
                 text_and_variable = f"{text}, if authentication is enabled ({variable})"
@@ -106,8 +106,8 @@ def _root_password(options: argparse.Namespace) -> str:
 
 
 def _catalogue() -> str:
-    width = max(map(len, CATALOGUE))
-    lines = (f"  {name:{width}}  {fault_options.summary(f)}\n" for name, f in CATALOGUE.items())
+    width = max(map(len, METHODS))
+    lines = (f"  {name:{width}}  {fault_options.summary(f)}\n" for name, f in METHODS.items())
     return f"Faults (see kvstore fault NAME --help):\n{''.join(lines)}\n"
 
 
@@ -138,7 +138,7 @@ def _send(options: argparse.Namespace) -> Response:
     data_dir = _running_cluster(options)
     if options.name == "rollback" and not options.yes:
         _confirm_rollback(data_dir, options.snapshot)
-    fault = CATALOGUE.get(options.name)
+    fault = METHODS.get(options.name)
     arguments, keywords = fault_options.bind(fault, options) if fault else ([], {})
     request = Request(options.name, arguments, keywords, options.for_s, _root_password(options))
     with connect(data_dir) as connection:

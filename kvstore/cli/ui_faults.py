@@ -20,7 +20,7 @@ from kvstore.cluster.proxies.rpcs.reads import READ
 from kvstore.dashboard.arguments import Json
 from kvstore.dashboard.catalogue import Command, Faults, Field, Form
 from kvstore.dashboard.monitor.commands import shell_word
-from kvstore.nemesis.catalogue import CATALOGUE, OFFERED
+from kvstore.nemesis.catalogue import FAULTS, METHODS
 from kvstore.nemesis.kind import Requires
 from kvstore.text import quantities
 
@@ -32,7 +32,7 @@ _MAX_OPERATION_CHARACTERS: Final = 200
 def faults_of(data_dir: Path) -> Faults:
     """Return the faults of a directory's cluster. The process must change into that directory."""
     return Faults(
-        forms={name: _form(name) for name in CATALOGUE},
+        forms={name: _form(name) for name in METHODS},
         parse=_parse,
         send=_send,
         logs=partial(_logs, Logs(local_members(data_dir), _LOG_ROWS), threading.Lock()),
@@ -51,8 +51,8 @@ def _logs(logs: Logs, lock: threading.Lock, shows_keys: bool) -> Json:
 
 
 def _form(name: str) -> Form:
-    kind = OFFERED[name]
-    fault = CATALOGUE[name]
+    kind = FAULTS[name]
+    fault = METHODS[name]
     return Form(
         name=name,
         summary=fault_options.summary(fault),
@@ -106,7 +106,7 @@ def _label(option: Option) -> str:
 
 def _parse(name: str, texts: Mapping[str, str], duration: str) -> Command:
     """Convert a form's texts as ``kvstore fault`` converts its arguments. Raises ValueError."""
-    options = fault_options.options_of(CATALOGUE[name])
+    options = fault_options.options_of(METHODS[name])
     # An ignored field could widen the fault: without its prefix, expire-lease hits all leases.
     if unknown := texts.keys() - {option.name for option in options}:
         known = ", ".join(option.name for option in options) or "none"
@@ -125,13 +125,13 @@ def _parse(name: str, texts: Mapping[str, str], duration: str) -> Command:
             positionals += words
     for_s = None
     if duration:
-        if OFFERED[name].instant:
+        if FAULTS[name].instant:
             raise ValueError(f"{name} is over at once, so it takes no duration.")
         for_s = _convert("Duration", quantities.seconds, duration)
         flags.append(f"--for={duration}")
     looks_like_flag = any(word.startswith("-") for word in positionals)  # a negative lease id
     words = [*flags, "--", *positionals] if looks_like_flag else [*positionals, *flags]
-    arguments, keywords = fault_options.bind(CATALOGUE[name], values)
+    arguments, keywords = fault_options.bind(METHODS[name], values)
     return Command(name, words, arguments, keywords, for_s)
 
 

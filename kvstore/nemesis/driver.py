@@ -1,33 +1,36 @@
 """Start a cluster, inject faults, record them, and heal it.
 
-The caller decides which fault comes when: `runner` for the workloads, `kvstore.testing.chaos` for a
-command.
+The caller decides which fault comes when: `jepsen.runner` for the workloads, and
+`kvstore.testing.chaos` for a command.
 """
 
 import asyncio
 import contextlib
+import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
+from random import Random
 from typing import Any, Final, NamedTuple
 
 import grpc
 
-from jepsen.rounds.recorder import Recorder
-from jepsen.verdict import Finding, Verdict
 from kvstore.api import errors
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.credentials.rpc_errors import needs_login
-from kvstore.cluster.faults.injection import FaultMissed
+from kvstore.cluster.faults.injection import FaultMissed, Injection
 from kvstore.cluster.kubernetes.programs import ControlPlaneError
 from kvstore.cluster.processes.launch import POLL_S, MemberEnded, NotInTime
 from kvstore.cluster.proxies.links.namespaces import NamespaceError
 from kvstore.cluster.recording import records
-from kvstore.cluster.recording.records import Validity
+from kvstore.cluster.recording.run import Reach
 from kvstore.nemesis import interrupts
-from kvstore.nemesis.faults import Done, Fault, changes, cluster_options, fair_time
-from kvstore.nemesis.faults.base import RECOVERY_S, ChangeStuck, NoLeader, NothingToHit, all_running
+from kvstore.nemesis.faults import changes, fair_time
+from kvstore.nemesis.kind import Kind, Requires
 from kvstore.nemesis.progress import Progress
+from kvstore.nemesis.real_scene import RECOVERY_S, Anomaly, NoLeader, RealScene
+from kvstore.nemesis.run_log import RunLog
+from kvstore.nemesis.script_run import ScriptRun
 from kvstore.server.storage.errors import StorageError
 
 REPAIR_S: Final = 5.0
@@ -53,9 +56,19 @@ class NotStarted(Exception):
     """The members did not start to serve, so nothing was tested."""
 
 
+def cluster_options(kinds: Sequence[Kind]) -> dict[str, Any]:
+    """Return the arguments of `Cluster` that add the proxies for these faults."""
+    options = {"client_links": Requires.CLIENT_LINKS, "call_faults": Requires.PROXY}
+    return {name: True for name, need in options.items() if any(need in k.requires for k in kinds)}
+
+
+def all_running(cluster: Cluster) -> bool:
+    return all(cluster.members[number].running for number in cluster.numbers)
+
+
 @contextlib.contextmanager
 def start_cluster(
-    size: int, directory: Path, kinds: Sequence[type[Fault]], **options: Any
+    size: int, directory: Path, kinds: Sequence[Kind], **options: Any
 ) -> Iterator[Cluster]:
     """Run a cluster that is prepared for these faults. `options` go to `Cluster`.
 
@@ -65,8 +78,8 @@ def start_cluster(
     with ExitStack() as disks, ExitStack() as stack:
         try:
             cluster = stack.enter_context(Cluster(size, directory, **(needed | options)))
-            for kind in kinds:
-                kind.prepare(cluster, disks)  # `disks` closes last: it must outlive the members
+            for prepare in filter(None, (kind.prepare for kind in kinds)):
+                prepare(cluster, disks)  # `disks` closes last: it must outlive the members
             with interrupts.raising():
                 cluster.start()
         except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
@@ -79,7 +92,7 @@ def start_cluster(
 class Timed(NamedTuple):
     """A fault of a round, how long it is held, and how long after the previous one it begins."""
 
-    fault: Fault
+    fault: ScriptRun
     seconds: float
     delay_s: float = 0.0
 
@@ -88,7 +101,7 @@ class Nemesis:
     """Injects the faults of one run.
 
     Attributes:
-        done: what each fault did.
+        scenes: what each fault and each repair has observed.
         injected: each fault's record.
         current: the record of the latest fault, until that fault has ended.
         has_begun: `current` is in force, and no longer waits for its moment.
@@ -105,17 +118,17 @@ class Nemesis:
     def __init__(
         self,
         cluster: Cluster,
-        recorder: Recorder,
+        log: RunLog[Any],
         progress: Progress,
         on_change: Callable[[], None] = lambda: None,
     ) -> None:
         """`on_change` is called whenever a fault may have added or removed members."""
-        self.done: list[Done] = []
+        self.scenes: list[RealScene] = []
         self.injected: list[records.Fault] = []
         self.current: records.Fault | None = None
         self.has_begun = False
-        self.ended: list[Finding] = []
-        self.outages: list[Finding] = []
+        self.ended: list[Anomaly] = []
+        self.outages: list[Anomaly] = []
         self.left_out: dict[str, str] = {}
         self.errors: dict[str, str] = {}
         self.unfinished = ""
@@ -125,22 +138,22 @@ class Nemesis:
         self._in_force = 0
         """The number of faults that have begun and not ended."""
         self._cluster = cluster
-        self._recorder = recorder
+        self._log = log
         self._progress = progress
         self._on_change = on_change
 
-    def available(self, kinds: Iterable[type[Fault]]) -> list[type[Fault]]:
+    def available(self, kinds: Iterable[Kind]) -> list[Kind]:
         """Return the kinds that are possible on this cluster; say why the others are not."""
         possible = []
         for kind in kinds:
-            if why := kind.available(self._cluster):
+            if why := kind.obstacle(self._cluster):
                 self.left_out[kind.name] = why
                 self._progress.say(f"left out: {kind.name} ({why})")
             else:
                 possible.append(kind)
         return possible
 
-    async def inject(self, fault: Fault, seconds: float) -> records.Fault:
+    async def inject(self, fault: ScriptRun, seconds: float) -> records.Fault:
         """Begin a fault, hold it for `seconds`, end it, and wait until the members serve.
 
         Returns its record, at once if there was nothing to hit.
@@ -166,73 +179,84 @@ class Nemesis:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
         if not all(succeeded):
-            self._record_exits([n for f, *_ in faults if f.ends_members for n in f.hit])
+            self._record_exits(
+                [n for f, *_ in faults if f.kind.ends_members for n in f.scene.targets]
+            )
             await asyncio.to_thread(self._heal)
         self._on_change()
         if not self.stop.is_set():
-            names = " with ".join(each.fault.name for each in reversed(faults))
+            names = " with ".join(each.fault.kind.name for each in reversed(faults))
             self._progress.fault(f"recovering from {names}")
             await self._await_service(names)
         self._progress.fault("")
 
-    async def _inject(self, fault: Fault, seconds: float, begun: asyncio.Event) -> bool:
+    async def _inject(self, fault: ScriptRun, seconds: float, begun: asyncio.Event) -> bool:
         """Begin, hold and end one fault. Returns False if it failed."""
-        self.current = record = self._recorder.fault(fault.name, [])
+        kind = fault.kind
+        self.current = record = self._log.fault(kind.name, [])
         self.injected.append(record)
-        record.may_miss = fault.may_miss
-        done = Done([])
-        self._progress.fault(fault.name)
+        record.may_miss = kind.may_miss
+        self._progress.fault(kind.name)
         self._in_force += 1
         fair_time.is_overlapped.set(lambda: self._in_force > 1)
         try:
-            done = await asyncio.to_thread(fault.begin)
-            record.targets = done.targets
-            record.detail = done.detail
-            self.has_begun = True
-            description = " ".join([fault.name, *done.targets, done.detail]).rstrip()
-            self._progress.say(f"{record.start / 1e9:7.1f} s  {description}")
-            self._progress.fault(description)
-            self._on_change()
+            injection = await asyncio.to_thread(fault.begin)
+            self._announce(record, injection)
             begun.set()
-            await self._hold(fault, seconds)
-            await asyncio.to_thread(fault.end, done)
-            if not done.effect:
-                self._progress.say(f"           {fault.name} missed: it had no effect")
+            await self._hold(kind, injection, seconds)
+            await asyncio.to_thread(self._end, fault)
+            _describe(record, injection)
+            record.effect = injection.hits
+            if not record.effect:
+                self._progress.say(f"           {kind.name} missed: it had no effect")
         except asyncio.CancelledError:
             if begun.is_set():  # only its end counts its hits, so do not call it a miss
-                done.effect = done.effect or 1
-                done.detail = f"{done.detail} (cut short)".strip()
+                record.effect = 1
+                record.detail = f"{record.detail} (cut short)".strip()
             raise
-        except NothingToHit:
-            done.detail = f"it needs {fault.needs}"
-            self._progress.say(f"{record.start / 1e9:7.1f} s  {fault.name} skipped: {done.detail}")
         except _FAULT_ERRORS as error:
-            done.targets = record.targets = fault.hit = done.targets or fault.hit
-            self._failed(fault, done, error)
-            return False
+            if not (isinstance(error, FaultMissed) and kind.needs and not begun.is_set()):
+                self._failed(fault, record, error)
+                return False
+            record.detail = f"it needs {kind.needs}"
+            self._progress.say(f"{record.start / 1e9:7.1f} s  {kind.name} skipped: {record.detail}")
         finally:
             self._in_force -= 1
             begun.set()
-            fault.abandon()
-            record.end = self._recorder.now()
-            record.effect = done.effect
-            record.detail = done.detail
+            fault.close()
+            record.end = self._log.now()
             self.current = None
             self.has_begun = False
-            for finding in done.findings:
-                finding.time = record.end
-            self.done.append(done)
+            scene = fault.scene
+            scene.anomalies[:] = [each._replace(time=record.end) for each in scene.anomalies]
+            self.scenes.append(scene)
         return True
+
+    def _announce(self, record: records.Fault, injection: Injection) -> None:
+        _describe(record, injection)
+        self.has_begun = True
+        description = " ".join([record.name, *record.targets, record.detail]).rstrip()
+        self._progress.say(f"{record.start / 1e9:7.1f} s  {description}")
+        self._progress.fault(description)
+        self._on_change()
+
+    def _end(self, fault: ScriptRun) -> None:
+        fault.end()
+        if fault.kind.reach is Reach.DATA:  # delete its snapshots and backups, to save disk space
+            for snapshot in self._cluster.directory.glob("snapshot-*.db"):
+                snapshot.unlink()
+            for backup in self._cluster.directory.glob("backup-*"):
+                shutil.rmtree(backup)
 
     async def _await_service(self, after: str) -> None:
         """Wait until the members serve, or record an outage before the next fault can hide it."""
-        began = self._recorder.now()
+        began = self._log.now()
         try:
             await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
             if all_running(self._cluster):  # else `_record_exits` reports the cause
                 text = f"after {after}, {error}"
-                self.outages.append(Finding(NO_RECOVERY, text, time=began))
+                self.outages.append(Anomaly(NO_RECOVERY, text, time=began))
                 self._progress.say(f"           {NO_RECOVERY} {text}")
 
     def _wait_ready(self) -> None:
@@ -250,27 +274,27 @@ class Nemesis:
         else:
             self.is_down = False
 
-    async def _hold(self, fault: Fault, seconds: float) -> None:
+    async def _hold(self, kind: Kind, injection: Injection, seconds: float) -> None:
         with contextlib.suppress(TimeoutError):
             await asyncio.wait_for(self.stop.wait(), seconds)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(FIRST_HIT_S):
-                while fault.awaits_hit() and not self.stop.is_set():
+                while Requires.PROXY in kind.requires and not (
+                    injection.hits or self.stop.is_set()
+                ):
                     await asyncio.sleep(POLL_S)
 
-    async def recover(self) -> list[Verdict]:
-        """Heal the cluster. Return a verdict on whether it recovered after every fault."""
+    async def recover(self) -> list[Anomaly]:
+        """Heal the cluster. Return the outages after all faults so far."""
         self._record_exits()
         await asyncio.to_thread(self._heal)
         findings = list(self.outages)
-        began = self._recorder.now()
+        began = self._log.now()
         try:
             await asyncio.to_thread(self._wait_ready)
         except (NotInTime, MemberEnded) as error:
-            findings.append(Finding(NO_RECOVERY, str(error), time=began))
-        if findings:
-            return [Verdict("recovery", Validity.INVALID, 0, findings)]
-        return [Verdict("recovery", Validity.VALID, len(self.done))]
+            findings.append(Anomaly(NO_RECOVERY, str(error), time=began))
+        return findings
 
     def repair(self, differing: Sequence[str]) -> bool:
         """Replace the members that differ or do not serve, so that a run can find further bugs.
@@ -279,8 +303,8 @@ class Nemesis:
         """
         self._record_exits()
         cluster = self._cluster
-        done = Done([])
-        self.done.append(done)
+        scene = RealScene(cluster, Random(), Random())
+        self.scenes.append(scene)
         broken = [i for i in cluster.numbers if cluster.members[i].name in differing]
         for number in set(cluster.numbers).difference(broken):
             try:
@@ -294,19 +318,22 @@ class Nemesis:
                 self._progress.say(
                     f"           {cluster.members[number].name} is broken: replacing it"
                 )
-                changes.replace(cluster, number, done)
+                changes.replace(scene, number)
         except _FAULT_ERRORS:
             return False
         self.is_down = False
         return True
 
-    def _failed(self, fault: Fault, done: Done, error: Exception) -> None:
+    def _failed(self, fault: ScriptRun, record: records.Fault, error: Exception) -> None:
+        if fault.injection is not None:
+            _describe(record, fault.injection)
+        record.targets = record.targets or list(fault.scene.targets)
         if isinstance(error, StorageError):  # files must stay readable after a kill
-            done.findings.append(Finding("unreadable files", str(error)))
+            fault.scene.found("unreadable files", str(error))
         elif isinstance(error, MemberEnded):  # the fault did not expect this exit
-            done.findings.append(Finding(ENDED, str(error)))
-        elif isinstance(error, ChangeStuck) and not self.is_starved():
-            done.findings.append(Finding("membership change stuck", str(error)))
+            fault.scene.found(ENDED, str(error))
+        elif isinstance(error, changes.ChangeStuck) and not self.is_starved():
+            fault.scene.found("membership change stuck", str(error))
         why = str(error).partition("\n")[0]
         if isinstance(error, grpc.Call):
             hint = (
@@ -315,11 +342,11 @@ class Nemesis:
                 else ""
             )
             why = f"{error.details()}{hint}"
-        self.errors[fault.name] = why
+        self.errors[record.name] = why
         if not isinstance(error, NoLeader | FaultMissed):  # `judging.worth` handles mere misses
-            self.unfinished = self.unfinished or f"{fault.name} did not work: {why}"
-        done.detail = f"{done.detail} did not work: {why}".strip()
-        self._progress.say(f"           {fault.name}: {done.detail}")
+            self.unfinished = self.unfinished or f"{record.name} did not work: {why}"
+        record.detail = f"{record.detail} did not work: {why}".strip()
+        self._progress.say(f"           {record.name}: {record.detail}")
 
     def _heal(self) -> None:
         """Restart and reconnect all members. Call `_record_exits` first."""
@@ -340,8 +367,13 @@ class Nemesis:
             member = self._cluster.members[number]
             if not member.running and member.process is not None and member.name not in expected:
                 text = f"{member.name} ended with {member.process.returncode}"
-                self.ended.append(Finding(ENDED, text, time=self._recorder.now()))
+                self.ended.append(Anomaly(ENDED, text, time=self._log.now()))
                 self._cluster.start(number, wait=False)
+
+
+def _describe(record: records.Fault, injection: Injection) -> None:
+    record.targets = list(injection.targets)
+    record.detail = injection.detail
 
 
 def _lacks_root_password(error: grpc.RpcError) -> bool:

@@ -1,110 +1,29 @@
-"""A kind of fault, with all that the tools know about it.
-
-Its *script* injects it with drawn arguments. A script is a generator, so that a thread can run it
-in chaos and a coroutine in the simulation. It yields a `Wait` whenever it waits, and once its
-`Injection`, which is then left in force for the step's time. When the script ends, its driver heals
-that injection. A script raises FaultMissed if there is nothing to hit.
-"""
-
-from __future__ import annotations
+"""A kind of fault: its script, and what the schedules must know about it."""
 
 import inspect
-from collections.abc import Callable, Generator, Sequence
-from dataclasses import dataclass, field
-from enum import Enum, Flag, auto
-from random import Random
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+from collections.abc import Callable
+from contextlib import ExitStack
+from dataclasses import dataclass
+from enum import Flag, auto
+from typing import Any, Final
 
-from kvstore.cluster.base import BaseCluster
+from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.faults.injection import Injection
-from kvstore.cluster.processes.launch import never
+from kvstore.cluster.proxies.links.network import Ability
 from kvstore.cluster.proxies.rpcs.activity import Activity, Need
 from kvstore.cluster.proxies.rpcs.aims import MAX_LEASE_S
 from kvstore.cluster.recording.run import Reach
-
-if TYPE_CHECKING:
-    from kvstore.cluster.kubernetes.control_plane import ControlPlane
+from kvstore.nemesis.scene import Script
 
 LEASE_MARGIN_S: Final = 1.0
 
 
-class Wait(NamedTuple):
-    """Tells a script's driver to wait for `seconds`, or until `until()` is true."""
-
-    seconds: float
-    until: Callable[[], object] = never
-
-
-Script = Generator[Wait | Injection]
-
-
-class Copy(Protocol):
-    """A process of the program. Each method returns the function that undoes its effect."""
-
-    @property
-    def name(self) -> str: ...
-
-    def pause(self) -> Callable[[], None]:
-        """Freeze the process."""
-
-    def crash(self) -> Callable[[], None]:
-        """Kill the process. Undoing this starts it again."""
-
-    def cut(self) -> Callable[[], None]:
-        """Hold back all traffic to and from the process."""
-
-
-class Exact(NamedTuple):
-    """The precise timing of faults that only the simulation offers.
-
-    Attributes:
-        at_line: sets a trap on a line of the program; see `freezes.Trap` for its arguments. It
-            returns the function that removes the trap.
-        recovering: the step follows a restart, and is aimed at the first writes after it.
-    """
-
-    at_line: Callable[
-        [Callable[[str], bool], Callable[[str, str], object], int], Callable[[], None]
-    ]
-    recovering: bool
-
-
-@dataclass(slots=True)
-class Scene:
-    """The context in which one script runs.
-
-    Attributes:
-        random: draws the fault's arguments. It is seeded by the step, so a replay draws the same.
-        variant_random: chooses among moments that are equally good. A shrinker may vary it.
-        copies: returns the running processes of the program.
-        may_revoke: whether the run's faults include expire-lease.
-        exact: set only in the simulation, where faults are cheap and runs are deterministic.
-        plane: the control plane, if the program is a client of Kubernetes.
-        targets: the names of the members that the script has chosen so far.
-        usual_s: how long a fault of the usual length lasts, for a script that keeps its own time.
-        is_idle: the program is only waiting, so only a fault on its own member can affect it.
-        on_incident: called before an incident, with a predicate for whether it has happened.
-    """
-
-    cluster: BaseCluster
-    random: Random
-    variant_random: Random
-    activity: Activity = field(default_factory=Activity)
-    copies: Callable[[], Sequence[Copy]] = lambda: ()
-    may_revoke: bool = False
-    exact: Exact | None = None
-    plane: ControlPlane | None = None
-    targets: list[str] = field(default_factory=list)
-    usual_s: float = 0.0
-    is_idle: bool = False
-    on_incident: Callable[[Callable[[], object]], None] = lambda _: None
-
-
-class Requires(Enum):
+class Requires(Flag):
     """The infrastructure that a kind of fault needs."""
 
-    NOTHING = auto()
+    NOTHING = 0
     LINKS = auto()
+    CLIENT_LINKS = auto()
     DELAYS = auto()
     """Links that can be slowed down."""
     PROXY = auto()
@@ -120,6 +39,21 @@ class Mix(Flag):
     RESTARTABLE = auto()
     KUBERNETES = auto()
     SIMULATION = auto()
+    SERVER = auto()
+
+
+class Resource(Flag):
+    """A part of the cluster that a fault uses exclusively. Faults on other parts may overlap it.
+
+    Overlapping faults begin in this order, so that each still finds running members to choose from.
+    """
+
+    STORE = auto()
+    CLIENT_LINKS = auto()
+    PEER_LINKS = auto()
+    PROCESSES = auto()
+    """The members' processes and disks, and the member list."""
+    ALL = STORE | CLIENT_LINKS | PEER_LINKS | PROCESSES
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,46 +62,82 @@ class Kind:
 
     Attributes:
         meaning: what chaos does with it, in one sentence.
-        method: the `Cluster` method that injects the fault with explicit arguments, if any.
-        instant: that method leaves nothing to heal.
-        as_root: that method calls the cluster as root.
-        discards: the data that the method discards and no healing brings back, as a noun phrase.
-        needs: the program activity without which the fault has nothing to hit.
-        felt_with: the activity without which the program cannot notice the fault.
-        idle_without: the activity that must continue during the fault, or it affects nothing.
-        weight: how often the simulation draws it.
-        length: how long it stays in force, as a multiple of the usual time.
-        aimed: each injection tests one location in the program, so the fault is repeated more
-            often.
-        after: a kind that must run earlier in a round, as this kind may remove its targets.
-        outlasts_leases: it stays in force until the program's leases have expired.
-        repairs: it makes a program start afresh, which can hide what another fault has broken.
-        closing: its position among the faults that are repeated at the end of chaos; 0 for none.
+        script: takes a `Scene`, or a `RealScene` if the fault needs real processes.
+        length: how long it stays in force, as a multiple of the usual time. It is 0 if the script
+            keeps its own time.
+        ends_members: it may end its targets. Any other member that ends meanwhile is a finding.
+        may_miss: its effect depends on the machine, so a miss does not make a run unknown.
     """
 
     name: str
     meaning: str
-    script: Callable[[Scene], Script]
+    script: Callable[[Any], Script]
     reach: Reach
     mixes: Mix = Mix.PROGRAM | Mix.SIMULATION
-    requires: Requires = Requires.NOTHING
-    method: Callable[..., Injection] | None = None
-    instant: bool = False
-    as_root: bool = False
-    discards: str = ""
+    length: float = 1.0
     ends_members: bool = False
+    may_miss: bool = False
+
+    # What the cluster must offer.
+    requires: Requires = Requires.NOTHING
+    min_members: int = 1
+    prepare: Callable[[Cluster, ExitStack], None] | None = None
+    """Changes how members start, before they do. The stack is closed after they end."""
+    lacks: Callable[[Cluster], str] = lambda _: ""
+    """Returns why a running cluster cannot have the fault, such as a missing privilege, or ""."""
+
+    # For a test of the server.
+    holds: Resource = Resource.ALL
+    takes_long: bool = False
+    """It waits for timeouts of the server, and so takes five seconds or more."""
+    needs_history: float = 0.0
+    """The share of its injections during which clients must not compact."""
     misleads: tuple[str, ...] = ()
     """The workloads whose checkers would mistake this fault for a server bug."""
+
+    # For a test of a program.
     needs: Need = Need.NOTHING
+    """The program's activity without which the fault has nothing to hit."""
     felt_with: Need = Need.NOTHING
+    """The activity without which the program cannot notice the fault."""
     idle_without: Need = Need.NOTHING
+    """The activity that must continue during the fault, or it affects nothing."""
     weight: float = 1.0
-    length: float = 1.0
+    """How often the simulation draws it."""
     aimed: bool = False
+    """Each injection tests one location in the program, so the fault is repeated more often."""
     after: str = ""
+    """A kind that must run earlier in a round, as this kind may remove its targets."""
     outlasts_leases: bool = False
+    """It stays in force until the program's leases have expired."""
     repairs: bool = False
+    """It makes a program start afresh, which can hide what another fault has broken."""
     closing: int = 0
+    """Its position among the faults that are repeated at the end of chaos; 0 for none."""
+
+    # For ``kvstore fault``.
+    method: Callable[..., Injection] | None = None
+    """The method of `Cluster` that injects the fault with explicit arguments, if there is one."""
+    instant: bool = False
+    """That method leaves nothing to heal."""
+    as_root: bool = False
+    """That method calls the cluster as root."""
+    discards: str = ""
+    """The data that the method discards and no healing brings back, as a noun phrase."""
+
+    def obstacle(self, cluster: Cluster) -> str:
+        """Return why the fault is impossible on this running cluster, or "" if it is possible."""
+        if Requires.PROXY in self.requires and cluster.calls is None:
+            return "the cluster has no proxy for calls"
+        if Requires.LINKS in self.requires and cluster.links is None:
+            return "the cluster has no links that can be changed"
+        if Requires.CLIENT_LINKS in self.requires and not cluster.to_clients:
+            return "the cluster has no links to clients"
+        if len(cluster.numbers) < self.min_members:
+            return f"it needs {self.min_members} members"
+        if Requires.DELAYS in self.requires and (why := cannot_delay(cluster)):
+            return why
+        return self.lacks(cluster)
 
     def lacking(self, activity: Activity) -> Need:
         """Return the activity that the fault needs and the program has not shown, if any."""
@@ -182,12 +152,22 @@ class Kind:
         return seconds
 
 
-def kind(reach: Reach, **facts: Any) -> Callable[[Callable[[Scene], Script]], Kind]:
+def cannot_delay(cluster: Cluster) -> str:
+    """Return why links cannot be slowed down, or "" if they can."""
+    return cluster.links.lacks(Ability.DELAY) if cluster.links is not None else ""
+
+
+def kind(reach: Reach, **facts: Any) -> Callable[[Callable[[Any], Script]], Kind]:
     """Decorator that turns a script into a `Kind`, using the script's name and docstring."""
 
-    def make(script: Callable[[Scene], Script]) -> Kind:
+    def make(script: Callable[[Any], Script]) -> Kind:
         name = script.__name__.replace("_", "-")
-        meaning = inspect.getdoc(script) or ""
+        meaning = (inspect.getdoc(script) or "").partition("\n")[0]
         return Kind(name=name, meaning=meaning, script=script, reach=reach, **facts)
 
     return make
+
+
+def server_fault(holds: Resource, **facts: Any) -> Callable[[Callable[[Any], Script]], Kind]:
+    """Like `kind`, for a fault on real members that a test of the server draws by default."""
+    return kind(Reach.MEMBERS, **{"holds": holds, "mixes": Mix.SERVER, **facts})

@@ -4,21 +4,23 @@ import asyncio
 import contextlib
 import json
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final
+from typing import Any, Final
 
 import grpc
 
-from jepsen.rounds.client import failed
-from jepsen.rounds.recorder import Recorder
 from kvstore.cluster.cluster import Cluster
+from kvstore.cluster.credentials.rpc_errors import error_text
 from kvstore.cluster.members import probes
 from kvstore.cluster.processes.launch import NotInTime
 from kvstore.cluster.recording.records import Sample
+from kvstore.nemesis.run_log import RunLog
 
 SAMPLE_S: Final = 0.5
 
 
-async def sample_forever(cluster: Cluster, recorder: Recorder, *, in_detail: bool = False) -> None:
+async def sample_forever(
+    cluster: Cluster, recorder: RunLog[Any], *, in_detail: bool = False
+) -> None:
     """Record a `Sample` of the voters every `SAMPLE_S` until cancelled. Bypasses client proxies."""
     read = _details if in_detail else _status
     loop = asyncio.get_running_loop()
@@ -38,7 +40,7 @@ def _status(cluster: Cluster, number: int) -> dict[str, object]:
     try:
         status = cluster.status(number, SAMPLE_S)
     except grpc.RpcError as error:
-        return {"error": str(failed(error))}
+        return {"error": error_text(error)}
     except NotInTime as error:  # it has just become a learner, and no leader could give a token
         return {"error": str(error)}
     return {

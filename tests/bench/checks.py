@@ -19,7 +19,7 @@ from kvstore.cluster.recording import file
 from kvstore.cluster.recording.recorder import Recorder
 from kvstore.cluster.recording.records import Fault, Validity
 from kvstore.cluster.recording.run import Change, Process, Recording
-from kvstore.nemesis.catalogue import KINDS
+from kvstore.nemesis.catalogue import SIMULATED
 from kvstore.pb import rpc_pb2
 from kvstore.testing.checks.verdict import judge
 from kvstore.testing.report import program
@@ -93,7 +93,12 @@ class Program:
         recorder.now = lambda: healing + 20 * 10**9
         processes = map(Process, COPIES)
         return recorder.recording(
-            recorder.calls(), processes, self.faults, lambda name: KINDS[name].reach, (), healing
+            recorder.calls(),
+            processes,
+            self.faults,
+            lambda name: SIMULATED[name].reach,
+            (),
+            healing,
         )
 
 

@@ -18,7 +18,7 @@ from kvstore.client import Client
 from kvstore.cluster.credentials.certs import Folder
 from kvstore.cluster.credentials.security import User, enable_auth
 from kvstore.cluster.processes.launch import wait_until
-from kvstore.nemesis.catalogue import CATALOGUE
+from kvstore.nemesis.catalogue import METHODS
 from kvstore.pb import rpc_pb2
 from tests.cli.fault_command import HANG_S, connect, fault, serving
 from tests.cli.local_process import ROOT, Local, local
@@ -51,10 +51,10 @@ def save_snapshot(client: Client, path: Path) -> None:
     path.write_bytes(b"".join(part.blob for part in client.snapshot()))
 
 
-@pytest.mark.parametrize("name", CATALOGUE)
+@pytest.mark.parametrize("name", METHODS)
 def test_the_help_of_each_fault_is_its_docstring(name: str) -> None:
     shown = "".join(fault(name, "--help").split())
-    assert "".join(CATALOGUE[name].__doc__.partition("\n")[0].split()) in shown
+    assert "".join(METHODS[name].__doc__.partition("\n")[0].split()) in shown
     assert "FromPython" not in shown
     assert "Raises" not in shown
     assert f"\n  {name} " in fault("list")

@@ -33,8 +33,9 @@ LONG_TESTS = (
     "clients/test_other_python_clients.py",
     # The server under faults.
     "jepsen/rounds/test_chaos.py::test_under_all_faults_and_all_workloads_every_promise_is_kept",
-    "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[kill-",
-    "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[restore-",
+    "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[kill-all-",
+    "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[lag-follower-",
+    "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[rollback-",
     "jepsen/power/test_power.py",
     "bench/repairs/conditions/test_slow_disks.py",
     "e2e/test_faults.py",

@@ -10,7 +10,7 @@ from jepsen.verdict import Finding, Verdict
 from kvstore.cluster.recording.calls import Call, Hit
 from kvstore.cluster.recording.records import Fault, Sample, Validity
 from kvstore.cluster.recording.run import Exit, Line, Process, Recording
-from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.catalogue import SERVER_MIX
 from kvstore.testing.checks.finding import Finding as Incident
 from kvstore.testing.checks.finding import Found, Level
 from kvstore.testing.report.program_run import ProgramRun, Shrunk
@@ -53,7 +53,7 @@ def server_page(*, valid: bool, foreign: str = "text") -> str:
         verdicts.append(Verdict("watch", Validity.INVALID, 9, [Finding("lost", foreign, crowd)]))
     faults = [
         Fault(name, ["m1", "m2"], 2 * n * S, (2 * n + 1) * S, foreign, n % 9)
-        for n, name in enumerate(FAULTS)
+        for n, name in enumerate(SERVER_MIX)
     ]
     records: list[Record] = [*ops, *busy, *faults, *samples(120)]
     other = {foreign: foreign}

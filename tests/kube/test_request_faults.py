@@ -19,8 +19,8 @@ from kvstore.cluster.kubernetes.api import HOST, MERGE, Api, ApiError
 from kvstore.cluster.kubernetes.programs import KUBECTL, require
 from kvstore.cluster.kubernetes.proxy import bodies
 from kvstore.cluster.proxies.rpcs.activity import Activity
-from kvstore.nemesis import kubernetes_kinds
-from kvstore.nemesis.kind import Scene
+from kvstore.nemesis.faults import controllers
+from kvstore.nemesis.scene import Scene
 from kvstore.nemesis.settling import Settling
 from kvstore.testing import Cluster, ControlPlane, FaultMissed, FaultUnavailable, wait_until
 from tests.kube.control_plane import missing
@@ -282,7 +282,7 @@ def test_the_fail_of_chaos_mixes_its_errors_but_gives_no_watch_504(plane, maps):
                 found.add(error.status)
         return found
 
-    with next(script_of(kubernetes_kinds.fail, plane)) as fault:
+    with next(script_of(controllers.fail, plane)) as fault:
         assert str(fault) == "fail with 429, 500 or 504 for 50% of requests"
         assert statuses(maps) == {200, 429, 500, 504}
         assert statuses(f"{maps}?watch=1") == {200, 429, 500}
@@ -302,7 +302,7 @@ def test_the_silence_of_chaos_lets_each_resource_lag_in_turn_in_all_copies(plane
         return {next(each)["object"]["metadata"]["name"] for each in streams[resource]}
 
     assert [next_names(resource) for resource in paths] == [{"written"}, {"only-read"}]
-    script = script_of(kubernetes_kinds.silence_watch, plane)
+    script = script_of(controllers.silence_watch, plane)
     with next(script) as fault:
         for lagging, other in (("configmaps", "secrets"), ("secrets", "configmaps")):
             is_behind = next(script).until
@@ -324,7 +324,7 @@ def test_fail_write_fails_one_write_at_a_time(plane, maps):
     writes = [("POST", path, {"metadata": {"generateName": name}}) for path, name in writes]
     create(api, maps, "written")
     scene = Scene(plane.etcd, Random(0), Random(0), plane=plane, usual_s=1000)
-    script = kubernetes_kinds.fail_write.script(scene)
+    script = controllers.fail_write.script(scene)
     with next(script) as fault:
         [rule], is_over = plane.proxy._shared.write_rules, next(script).until
         for failing in writes:

@@ -19,15 +19,17 @@ from jepsen.rounds.recorder import Recorder
 from jepsen.runner import HISTORY, Plan, run
 from jepsen.workloads.watch import Watch
 from kvstore.cluster.recording.records import Validity
-from kvstore.nemesis.faults import FAULTS, Done, Fault, base, disks, power_disk, snapshots
+from kvstore.nemesis import real_scene
+from kvstore.nemesis.faults import disks, power_disk, snapshots
 from kvstore.nemesis.faults.damage import compare_logs, flip_bits, read_back
-from kvstore.nemesis.faults.disks import MIN_SYNCS, FullDisk, SlowDisk, SyncTime, slowed
-from kvstore.nemesis.faults.processes import Terminate
-from kvstore.nemesis.faults.snapshots import Refused, SnapshotRestore, restore
+from kvstore.nemesis.faults.disks import MIN_SYNCS, SyncTime, slowed
+from kvstore.nemesis.faults.snapshots import Refused, restore, save
+from kvstore.nemesis.scene import Wait
 from kvstore.server.storage.errors import StorageError
 from kvstore.server.storage.wal.log import Batch, Wal
 from kvstore.testing import Cluster, NotInTime, wait_until
 from raft import NORMAL, HardState
+from tests.harness.faults import begun, lend
 
 DEADLINE_S = 60.0
 
@@ -37,9 +39,9 @@ DEADLINE_S = 60.0
 def test_a_fault_of_the_leader_does_not_happen_without_one(
     name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(base, "LEADER_S", 0.1)
+    monkeypatch.setattr(real_scene, "LEADER_S", 0.1)
     with Cluster(1, tmp_path) as cluster, pytest.raises(NotInTime, match="a member leads"):
-        FAULTS[name](cluster, Random(1)).begin()
+        begun(name, cluster)
 
 
 @pytest.mark.long
@@ -54,8 +56,8 @@ def test_a_member_that_does_not_end_gracefully_is_a_finding(tmp_path: Path) -> N
         cluster.start(wait=False)
         log = cluster.members[0].log_path
         wait_until(lambda: "ready" in log.read_text(), DEADLINE_S, "it takes signals")
-        done = Terminate(cluster, Random(1)).begin()
-    (finding,) = done.findings
+        fault = begun("terminate", cluster)
+    (finding,) = fault.scene.anomalies
     assert finding.kind == "no graceful end"
     assert "ended with 3" in finding.text
 
@@ -64,11 +66,10 @@ def test_a_member_that_does_not_end_gracefully_is_a_finding(tmp_path: Path) -> N
 def test_a_slow_disk_counts_nothing_of_its_own(tmp_path: Path) -> None:
     """No member runs, so none is hit, however much is written beside it."""
     with Cluster(1, tmp_path, links=False) as cluster:
-        fault = SlowDisk(cluster, Random(1))
-        done = fault.begin()
+        fault = begun("slow-disk", cluster)
         wait_until(lambda: any(tmp_path.glob("noise-*")), DEADLINE_S, "it writes")
-        fault.end(done)
-    assert done.effect == 0
+        fault.end()
+    assert fault.injection.hits == 0
     assert not list(tmp_path.glob("noise-*"))
 
 
@@ -110,8 +111,8 @@ def test_a_disk_that_cannot_be_made_leaves_the_fault_out(
         pytest.skip(why)
     monkeypatch.setattr(disks, "BACKING_BYTES", -1)
     with ExitStack() as stack, Cluster(1, tmp_path, links=False) as cluster:
-        FullDisk.prepare(cluster, stack)
-        assert "mount" in FullDisk.available(cluster)
+        disks.full_disk.prepare(cluster, stack)
+        assert "mount" in disks.full_disk.obstacle(cluster)
 
 
 @pytest.mark.long
@@ -121,7 +122,7 @@ def test_the_disk_that_fills_up_takes_all_of_its_size_first(tmp_path: Path) -> N
     if why:
         pytest.skip(why)
     with ExitStack() as stack, Cluster(1, tmp_path, links=False) as cluster:
-        FullDisk.prepare(cluster, stack)
+        disks.full_disk.prepare(cluster, stack)
         folder = cluster.members[0].data_dir.parent
         with pytest.raises(OSError, match="No space left"):
             write_for_ever(folder / "all")
@@ -171,43 +172,24 @@ def test_damage_that_a_log_takes_in_is_a_finding(tmp_path: Path) -> None:
     assert finding.kind == "damaged record accepted"
 
 
-class EndsAnotherMember(Fault):
-    """Claims to end nobody, and fails behind the end of a member."""
-
-    name = "ends-a-member"
-
-    def begin(self) -> Done:
-        self.cluster.kill(0)
-        raise RuntimeError("it could not be brought about")
-
-
-class EndsBeforeItActs(EndsAnotherMember):
-    """May end its targets, and has none yet."""
-
-    ends_members = True
-
-
-class EndsItsTarget(EndsBeforeItActs):
-    """Fails as well, but it has said whom it acts on."""
-
-    def begin(self) -> Done:
-        self.hits(0)
-        return super().begin()
-
-
 @pytest.mark.long
 @pytest.mark.parametrize(
-    ("kind", "ended"),
-    [(EndsAnotherMember, True), (EndsBeforeItActs, True), (EndsItsTarget, False)],
+    ("ends_members", "targets", "ended"), [(False, [0], True), (True, [], True), (True, [0], False)]
 )
 def test_a_member_that_ends_under_a_fault_that_does_not_end_it_is_a_finding(
-    kind: type[Fault], ended: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setitem(FAULTS, kind.name, kind)
+    ends_members, targets, ended, tmp_path, monkeypatch
+):
+    def ends_a_member(scene):
+        scene.target(*targets)
+        scene.cluster.kill(0)
+        yield Wait(0)
+        raise RuntimeError("it could not be brought about")
+
+    name = lend(monkeypatch, ends_a_member, ends_members=ends_members)
     plan = Plan(
         1,
         workloads=("register",),
-        faults=(kind.name,),
+        faults=(name,),
         size=1,
         seconds=0.5,
         pause_s=0.3,
@@ -293,7 +275,7 @@ def test_a_snapshot_that_the_machine_has_no_place_for_is_no_finding(tmp_path: Pa
     with Cluster(1, tmp_path / "taken", links=False) as taken:
         taken.start()
         path = tmp_path / "snapshot.db"
-        SnapshotRestore(taken, Random(1))._save(0, path)
+        save(taken, 0, path)
         with Cluster(1, tmp_path / "restored", links=False) as single:
             port = int(single.members[0].own_endpoint.rpartition(":")[2])
             with (

@@ -3,16 +3,17 @@
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack
-from random import Random
 from typing import NamedTuple
 
 import grpc
 import pytest
 
 from kvstore.client import Rpcs
-from kvstore.nemesis.faults import FAULTS, Done, Fault
+from kvstore.nemesis.catalogue import FAULTS
+from kvstore.nemesis.script_run import ScriptRun
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, Member, wait_until
+from tests.harness.faults import begun
 
 DEADLINE_S = 60.0
 EIGHT_BITS = 11
@@ -76,37 +77,37 @@ def broken(
     folder = tmp_path_factory.mktemp("faults")
     with ExitStack() as stack, Cluster(3, folder / "members", client_links=True) as cluster:
         if hasattr(request, "param"):
-            for kind in FAULTS.values():
-                kind.prepare(cluster, stack)
+            for prepare in filter(None, (kind.prepare for kind in FAULTS.values())):
+                prepare(cluster, stack)
         cluster.start()
         load = Load(cluster)
         yield Broken(cluster, load)
         load.stop()
 
 
-def begins(broken: Broken, name: str, seed: int = 1) -> tuple[Fault, Done]:
+def begins(broken: Broken, name: str, seed: int = 1) -> ScriptRun:
     """Let a fault happen, and the load go on; skip what cannot be had here."""
     kind = FAULTS[name]
-    why = kind.available(broken.cluster)
+    why = kind.obstacle(broken.cluster)
     if why:
         pytest.skip(f"{name}: {why}")
-    fault = kind(broken.cluster, Random(seed))
-    done = fault.begin()
-    assert fault.hit == done.targets or not kind.ends_members, "it has said whom it may end"
+    fault = begun(kind, broken.cluster, seed)
+    assert fault.scene.targets == fault.injection.targets, "it has said whom it acts on"
     broken.load.goes_on()
-    return fault, done
+    return fault
 
 
-def ends(broken: Broken, fault: Fault, done: Done) -> None:
+def ends(broken: Broken, fault: ScriptRun) -> None:
     """Mend it: it had an effect, and every member serves again."""
-    fault.end(done)
-    assert done.effect > 0, f"{fault.name} {done}"
-    assert not done.findings
+    fault.end()
+    fault.close()
+    assert fault.injection.hits > 0, fault.injection
+    assert not fault.scene.anomalies
     broken.cluster.wait_ready(*broken.cluster.numbers, timeout_s=DEADLINE_S)
 
 
-def victim(broken: Broken, done: Done) -> Member:
-    (name,) = done.targets
+def victim(broken: Broken, fault: ScriptRun) -> Member:
+    (name,) = fault.injection.targets
     return next(member for member in broken.cluster.members if member.name == name)
 
 
@@ -127,18 +128,19 @@ def victim(broken: Broken, done: Done) -> Member:
     ],
 )
 def test_a_cluster_goes_on_under_it_and_is_well_afterwards(broken: Broken, name: str) -> None:
-    fault, done = begins(broken, name)
-    assert victim(broken, done).running
-    ends(broken, fault, done)
+    fault = begins(broken, name)
+    assert victim(broken, fault).running
+    ends(broken, fault)
 
 
 @pytest.mark.long
 @PREPARED
 def test_a_slow_disk_is_proven_by_the_syncs_of_members(broken: Broken) -> None:
     """Or it says that this disk could not be slowed, or was asked for too few of them."""
-    fault, done = begins(broken, "slow-disk")
-    fault.end(done)
-    assert ("ms longer" if done.effect else "nothing proven") in done.detail
+    fault = begins(broken, "slow-disk")
+    fault.end()
+    fault.close()
+    assert ("ms longer" if fault.injection.hits else "nothing proven") in fault.injection.detail
     broken.cluster.wait_ready(*broken.cluster.numbers, timeout_s=DEADLINE_S)
 
 
@@ -146,11 +148,11 @@ def test_a_slow_disk_is_proven_by_the_syncs_of_members(broken: Broken) -> None:
 @PREPARED
 def test_a_failing_sync_ends_the_member_which_starts_again(broken: Broken) -> None:
     """Scenario 32: it says why, and does so once."""
-    fault, done = begins(broken, "failing-sync")
-    member = victim(broken, done)
+    fault = begins(broken, "failing-sync")
+    member = victim(broken, fault)
     assert not member.running
-    ends(broken, fault, done)
-    ((path, start, end),) = done.excused
+    ends(broken, fault)
+    ((path, start, end),) = fault.scene.excused
     assert path == member.log_path
     assert b"Input/output error" in path.read_bytes()[start:end]
 
@@ -158,10 +160,10 @@ def test_a_failing_sync_ends_the_member_which_starts_again(broken: Broken) -> No
 @pytest.mark.long
 @PREPARED
 def test_a_full_disk_ends_the_member_which_starts_again_when_there_is_room(broken: Broken) -> None:
-    fault, done = begins(broken, "full-disk")
-    assert not victim(broken, done).running
-    ends(broken, fault, done)
-    ((path, start, end),) = done.excused
+    fault = begins(broken, "full-disk")
+    assert not victim(broken, fault).running
+    ends(broken, fault)
+    ((path, start, end),) = fault.scene.excused
     text = path.read_bytes()[start:end]
     # LMDB takes a write for which only a part had room for an I/O error.
     assert b"No space left on device" in text or b"mdb_txn_commit: Input/output error" in text
@@ -173,13 +175,13 @@ def test_damage_is_detected_and_its_member_replaced(broken: Broken, name: str) -
     """Scenario 34: the member refuses to start, and says what is wrong. Some flips hit what nobody
     uses, by chance; then the next one is tried."""
     for seed in range(EIGHT_BITS, EIGHT_BITS + DAMAGES):
-        fault, done = begins(broken, name, seed)
-        member = victim(broken, done)
-        refused = "refused to start" in done.detail
+        fault = begins(broken, name, seed)
+        member = victim(broken, fault)
+        refused = "refused to start" in fault.injection.detail
         if refused:
             assert "corrupt" in member.log_tail()
             assert "Traceback" not in member.log_tail()
-        ends(broken, fault, done)
+        ends(broken, fault)
         if refused:
             break
     assert refused
@@ -188,11 +190,11 @@ def test_damage_is_detected_and_its_member_replaced(broken: Broken, name: str) -
 
 @pytest.mark.long
 def test_a_member_is_added_and_removed(broken: Broken) -> None:
-    fault, done = begins(broken, "add-member")
+    fault = begins(broken, "add-member")
     assert len(broken.cluster.numbers) == 4
-    added = victim(broken, done)
+    added = victim(broken, fault)
     assert not added.learner
-    ends(broken, fault, done)
+    ends(broken, fault)
     assert added.removed
     assert not added.running
     assert len(broken.cluster.numbers) == 3
@@ -200,17 +202,17 @@ def test_a_member_is_added_and_removed(broken: Broken) -> None:
 
 @pytest.mark.long
 def test_a_member_is_removed_and_another_takes_its_place(broken: Broken) -> None:
-    fault, done = begins(broken, "remove-member")
+    fault = begins(broken, "remove-member")
     assert len(broken.cluster.numbers) == 2
-    ends(broken, fault, done)
+    ends(broken, fault)
     assert len(broken.cluster.numbers) == 3
 
 
 @pytest.mark.long
 def test_a_member_whose_disk_is_lost_is_replaced(broken: Broken) -> None:
     before = {broken.cluster.status(i).header.member_id for i in broken.cluster.numbers}
-    fault, done = begins(broken, "replace-member")
-    ends(broken, fault, done)
+    fault = begins(broken, "replace-member")
+    ends(broken, fault)
     after = {broken.cluster.status(i).header.member_id for i in broken.cluster.numbers}
     assert len(after - before) == 1
 
@@ -219,7 +221,7 @@ def test_a_member_whose_disk_is_lost_is_replaced(broken: Broken) -> None:
 def test_a_snapshot_taken_under_load_is_restored_with_all_that_was_acknowledged(
     broken: Broken,
 ) -> None:
-    fault, done = begins(broken, "snapshot-restore")
-    assert done.checked == 1
-    assert "same hash" in done.detail
-    ends(broken, fault, done)
+    fault = begins(broken, "snapshot-restore")
+    assert fault.scene.checked == 1
+    assert "same hash" in fault.injection.detail
+    ends(broken, fault)

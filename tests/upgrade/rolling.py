@@ -1,55 +1,20 @@
 """A rolling upgrade as a fault of `jepsen.rounds`: clients work and are judged meanwhile."""
 
 from collections.abc import Sequence
-from contextlib import ExitStack
 from pathlib import Path
-from typing import ClassVar
 
 import pytest
 
 from jepsen.checkers import explanations
 from jepsen.cli.server_command import summary
 from jepsen.runner import Plan, run
-from jepsen.verdict import Finding
 from kvstore.cluster.recording.records import Validity
-from kvstore.nemesis.faults import FAULTS
-from kvstore.nemesis.faults.base import Done, Fault
-from kvstore.nemesis.faults.processes import GRACEFUL
-from kvstore.testing import Cluster
+from kvstore.nemesis.faults.processes import stop_gracefully
+from tests.harness.faults import lend
 from tests.upgrade.versions import Version
 
 Steps = Sequence[tuple[int, Version]]
 """Which member gets which version next."""
-
-
-class Roll(Fault):
-    """Stop a member as an operator does, and start it with another version."""
-
-    name = "roll"
-    ends_members = True
-    first: ClassVar[Version]
-    """What all members start with."""
-    steps: ClassVar[list[tuple[int, Version]]]
-
-    @classmethod
-    def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
-        for member in cluster.members:
-            cls.first.give_to(member)
-
-    def begin(self) -> Done:
-        self._number, self._version = self.steps.pop(0)
-        done = self.hits(self._number)
-        done.detail = f"to {self._version.name}"
-        code = self.cluster.stop(self._number)
-        done.effect = 1
-        if code not in GRACEFUL:
-            text = f"{done.targets[0]} ended with {code} at SIGTERM"
-            done.findings.append(Finding("no graceful end", text))
-        return done
-
-    def end(self, done: Done) -> None:
-        self._version.give_to(self.cluster.members[self._number])
-        self.cluster.start(self._number)
 
 
 def roll(
@@ -70,15 +35,28 @@ def roll(
         pause_s: mean time before, within and after each step.
         rate: as in `jepsen.runner.Plan`.
     """
-    rolling = type("Roll", (Roll,), {"first": first, "steps": list(steps)})
-    monkeypatch.setitem(FAULTS, Roll.name, rolling)
+    remaining = list(steps)
+
+    def start_with_the_first(cluster, stack):
+        for member in cluster.members:
+            first.give_to(member)
+
+    def upgrade(scene):
+        """Stop a member as an operator does, and start it with another version."""
+        number, version = remaining.pop(0)
+        stop_gracefully(scene, *scene.target(number))
+        yield scene.counted(1, f"to {version.name}")
+        version.give_to(scene.cluster.members[number])
+        scene.cluster.start(number)
+
+    name = lend(monkeypatch, upgrade, ends_members=True, prepare=start_with_the_first)
     # While versions are mixed, a new member rightly refuses what the old ones cannot apply.
     explained = (*explanations._FAULT_TEXTS, "this request needs cluster level")
     monkeypatch.setattr(explanations, "_FAULT_TEXTS", explained)
     plan = Plan(
         seed=1,
         workloads=workloads,
-        faults=(Roll.name,) * len(steps),
+        faults=(name,) * len(steps),
         fault_s=pause_s,
         pause_s=pause_s,
         clients=2,

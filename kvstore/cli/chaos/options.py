@@ -4,7 +4,7 @@ import argparse
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
-from kvstore.nemesis.faults import ALL_FAULTS
+from kvstore.nemesis.catalogue import FAULTS
 from kvstore.text.spelling import did_you_mean, meant
 
 SIZE: Final = 3
@@ -33,7 +33,7 @@ def names_among(known: Iterable[str]) -> Callable[[str], tuple[str, ...]]:
         for name in chosen:
             if name not in known:
                 hint = did_you_mean(meant(name, known))
-                listed = "those in --list-faults" if known is ALL_FAULTS else ", ".join(known)
+                listed = "those in --list-faults" if known is FAULTS else ", ".join(known)
                 raise argparse.ArgumentTypeError(f"{name!r} is not one of {listed}{hint}")
         return chosen
 

@@ -223,7 +223,7 @@ def _report(
         notes=notes.of(plan, outcome, verdict),
         facts=invocation.facts(),
         left_out=outcome.left_out,
-        explain=lambda name: (outcome.catalogue[name].__doc__ or "").partition("\n")[0],
+        explain=lambda name: outcome.catalogue[name].meaning,
     )
 
 

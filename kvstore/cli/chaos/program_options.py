@@ -17,13 +17,13 @@ from kvstore.cli.option_types import whole
 from kvstore.cluster.kubernetes import manifests
 from kvstore.cluster.kubernetes.nodes import MAX_NODES
 from kvstore.nemesis import steps
-from kvstore.nemesis.catalogue import defaults
-from kvstore.nemesis.faults import (
-    ALL_FAULTS,
+from kvstore.nemesis.catalogue import (
+    FAULTS,
     IN_FRONT,
     KUBERNETES_MIX,
     ONLY_KUBERNETES,
     PROGRAM_MIX,
+    defaults,
 )
 from kvstore.nemesis.kind import Mix
 from kvstore.testing.chaos import ports, samples
@@ -301,7 +301,7 @@ def _steps(text: str) -> tuple[steps.Step, ...]:
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
     for step in chosen:
-        names_among(ALL_FAULTS)(step.name)
+        names_among(FAULTS)(step.name)
     return chosen
 
 

@@ -29,7 +29,7 @@ from kvstore.cluster.cluster import start_again
 from kvstore.cluster.credentials.rpc_errors import needs_login
 from kvstore.cluster.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.cluster.processes.launch import MemberEnded
-from kvstore.nemesis.catalogue import CATALOGUE
+from kvstore.nemesis.catalogue import METHODS
 from kvstore.text.table import table
 
 MAX_ENDED: Final = 20
@@ -116,14 +116,14 @@ class LocalFaults:
             self._cluster.heal()
 
     def _inject(self, request: Request) -> Response:
-        if request.name not in CATALOGUE:
+        if request.name not in METHODS:
             raise ValueError("the cluster runs a version of kvstore without this fault")
         if request.name in ("kill", "lag"):
             self._cluster.observe(self._cluster.members)
         if request.name == "rollback":
             self._check_added_members()
         began = time.monotonic()
-        injection = CATALOGUE[request.name](self._cluster, *request.arguments, **request.keywords)
+        injection = METHODS[request.name](self._cluster, *request.arguments, **request.keywords)
         heals_at = time.monotonic() + (request.for_s or 0)
         if injection.unit == "byte" and not injection.active:
             raise FaultMissed(

@@ -63,3 +63,8 @@ def ignoring(status: errors.Status) -> Iterator[None]:
     except grpc.RpcError as error:
         if error.details() != status.message:
             raise
+
+
+def error_text(error: grpc.RpcError) -> str:
+    """Return an error in the form that records have."""
+    return f"{error.code().name}: {error.details() or ''}"[:200]

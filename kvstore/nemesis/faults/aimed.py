@@ -5,112 +5,109 @@ drawn moment of the next. The missing answer proves that the work was in progres
 """
 
 import time
-from abc import abstractmethod
-from typing import Final
+from collections.abc import Callable
+from functools import partial
+from typing import Final, NamedTuple
 
 import grpc
 from google.protobuf.message import Message
 
-from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.members import membership
+from kvstore.cluster.members.requests import flood, starter
 from kvstore.nemesis.faults import changes
-from kvstore.nemesis.faults.base import Done, Fault, Resource, fewer_than_three, starter
+from kvstore.nemesis.kind import Resource, server_fault
+from kvstore.nemesis.real_scene import RealScene
+from kvstore.nemesis.scene import Script
 from kvstore.pb import rpc_pb2
 
 ATTEMPTS: Final = 8
 WORK_S: Final = 1.0
 """The longest wait before the kill."""
 CALL_S: Final = 10.0
+COMPACTED_KEYS: Final = 100
+_aimed = partial(
+    server_fault,
+    Resource.PROCESSES | Resource.PEER_LINKS | Resource.STORE,
+    ends_members=True,
+    length=0,
+)
 
 
-class KillAtWork(Fault):
-    """SIGKILL a member before it has answered a request, then start it."""
+class _Work(NamedTuple):
+    """A request that gives the victim work, and the words for it."""
 
-    ends_members = True
-    length = 0.0
-    _resources = Resource.PROCESSES | Resource.PEER_LINKS | Resource.STORE
-
-    @abstractmethod
-    def request(self, done: Done) -> tuple[str, Message]:
-        """Return an RPC's name, and a request that gives the victim work. Raises grpc.RpcError."""
-
-    def begin(self) -> Done:
-        self.victim = self.leader_or_any()
-        done = self.hits(self.victim)
-        delay_s = WORK_S
-        for _ in range(ATTEMPTS):
-            try:
-                name, request = self.request(done)
-                call = starter(self.cluster, self.victim, name, CALL_S)(request)
-                began = time.monotonic()
-                call.result(delay_s)
-                delay_s = self.random.uniform(0.0, min(delay_s, time.monotonic() - began))
-            except grpc.RpcError:
-                time.sleep(WORK_S / ATTEMPTS)  # an election may be under way
-            except grpc.FutureTimeoutError:
-                self.cluster.kill(self.victim)
-                done.effect = 1
-                done.detail = f"{done.detail} after {delay_s * 1e3:.0f} ms".lstrip()
-                break
-        return done
-
-    def end(self, done: Done) -> None:
-        self.start_ended(self.victim)
+    rpc: str
+    request: Message
+    detail: str = ""
 
 
-class KillInDefragmentation(KillAtWork):
+def _kill_at_work(scene: RealScene, next_work: Callable[[int], _Work]) -> Script:
+    """SIGKILL a member before it has answered a request. `next_work` may raise grpc.RpcError."""
+    victim = scene.pick_leader_or_any()
+    injection = scene.counted()
+    delay_s = WORK_S
+    for _ in range(ATTEMPTS):
+        try:
+            work = next_work(victim)
+            injection.detail = work.detail
+            call = starter(scene.cluster, victim, work.rpc, CALL_S)(work.request)
+            began = time.monotonic()
+            call.result(delay_s)
+            delay_s = scene.random.uniform(0.0, min(delay_s, time.monotonic() - began))
+        except grpc.RpcError:
+            time.sleep(WORK_S / ATTEMPTS)  # an election may be under way
+        except grpc.FutureTimeoutError:
+            scene.cluster.kill(victim)
+            injection.count = 1
+            injection.detail = f"{work.detail} after {delay_s * 1e3:.0f} ms".lstrip()
+            break
+    yield injection
+    scene.start_ended(victim)
+
+
+@_aimed()
+def kill_in_defragment(scene: RealScene) -> Script:
     """SIGKILL a member while it defragments its database, then start it."""
-
-    name = "kill-in-defragment"
-
-    def request(self, done: Done) -> tuple[str, Message]:
-        return "Maintenance/Defragment", rpc_pb2.DefragmentRequest()
+    work = _Work("Maintenance/Defragment", rpc_pb2.DefragmentRequest())
+    yield from _kill_at_work(scene, lambda _: work)
 
 
-class KillInCompaction(KillAtWork):
+@_aimed(needs_history=1)
+def kill_in_compact(scene: RealScene) -> Script:
     """SIGKILL a member while it compacts its history, then start it."""
 
-    name = "kill-in-compact"
-    _needs_history = True
-    _KEYS: Final = 100
-
-    def request(self, done: Done) -> tuple[str, Message]:
+    def compaction(victim: int) -> _Work:
         """Write and delete keys first, so that every attempt has equally much to compact."""
-        put = starter(self.cluster, self.victim, "KV/Put", CALL_S)
         prefix = b"chaos/deleted/"
-        puts = [rpc_pb2.PutRequest(key=b"%s%d" % (prefix, n)) for n in range(self._KEYS)]
-        for call in [*map(put, puts)]:
-            call.exception()
+        puts = [rpc_pb2.PutRequest(key=b"%s%d" % (prefix, n)) for n in range(COMPACTED_KEYS)]
+        flood(scene.cluster, victim, "KV/Put", puts, CALL_S)
         delete = rpc_pb2.DeleteRangeRequest(key=prefix, range_end=prefix + b"\xff")
-        deleted = self.cluster.admin.call(self.victim, "KV/DeleteRange", delete, CALL_S)
-        revision = deleted.header.revision
-        done.detail = f"at {revision}"  # the checkers read the compacted revision from here
-        return "KV/Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True)
+        revision = scene.cluster.admin.call(
+            victim, "KV/DeleteRange", delete, CALL_S
+        ).header.revision
+        request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+        return _Work("KV/Compact", request, f"at {revision}")  # the checkers read this revision
+
+    yield from _kill_at_work(scene, compaction)
 
 
-class KillInChange(KillAtWork):
+@_aimed(min_members=3)
+def kill_in_change(scene: RealScene) -> Script:
     """SIGKILL a member while it adds or removes a learner, then start it."""
+    cluster = scene.cluster
+    learner = changes.spare_member(cluster)
 
-    name = "kill-in-change"
+    def change(_: int) -> _Work:
+        if (member_id := membership.id_of(cluster, learner)) is not None:
+            return _Work(
+                "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id), "a removal"
+            )
+        addition = rpc_pb2.MemberAddRequest(
+            peerURLs=[cluster.members[learner].peer_url], isLearner=True
+        )
+        return _Work("Cluster/MemberAdd", addition, "an addition")
 
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        return fewer_than_three(cluster)
-
-    def begin(self) -> Done:
-        self._learner = changes.spare_member(self.cluster)
-        return super().begin()
-
-    def request(self, done: Done) -> tuple[str, Message]:
-        if (member_id := membership.id_of(self.cluster, self._learner)) is not None:
-            done.detail = "a removal"
-            return "Cluster/MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id)
-        url = self.cluster.members[self._learner].peer_url
-        done.detail = "an addition"
-        return "Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
-
-    def end(self, done: Done) -> None:
-        super().end(done)
-        # The change may be in the victim's log, and can still commit after its restart.
-        changes.await_service(self.cluster)
-        changes.unlist(self.cluster, self._learner)
+    yield from _kill_at_work(scene, change)
+    # The change may be in the victim's log, and can still commit after its restart.
+    changes.await_service(cluster)
+    changes.unlist(cluster, learner)

@@ -10,11 +10,15 @@ from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.members import membership
 from kvstore.cluster.processes.launch import MemberEnded, NotInTime
 from kvstore.nemesis.faults import shim
-from kvstore.nemesis.faults.base import ChangeStuck, Done, Excuse
 from kvstore.nemesis.faults.fair_time import SAMPLE_S, FairTime
+from kvstore.nemesis.real_scene import LogMark, RealScene
 
 JOIN_ATTEMPTS: Final = 5
 _CRASH: Final = re.compile(r"Traceback \(most recent|^goroutine \d+ ", re.MULTILINE)
+
+
+class ChangeStuck(NotInTime):
+    """A membership change ran out of time although a majority was running."""
 
 
 def complete(cluster: Cluster, step: Callable[[float], object]) -> None:
@@ -73,35 +77,46 @@ def spare_member(cluster: Cluster) -> int:
     return number
 
 
-def replace(cluster: Cluster, number: int, done: Done, *, learner: bool = False) -> None:
-    """Make a member a voter with an empty disk, whether or not it is in the cluster now."""
-    cluster.members[number].kill()
-    if not cluster.members[number].removed:
+def replace(
+    scene: RealScene, number: int, *, learner: bool = False, has_volumes: bool = False
+) -> None:
+    """Make a member a voter with an empty disk, whether or not it is in the cluster now.
+
+    With `has_volumes`, its directories look like the roots of file systems of their own.
+    """
+    cluster = scene.cluster
+    member = cluster.members[number]
+    member.kill()
+    if not member.removed:
         unlist(cluster, number)
     membership.wipe(cluster, number)
+    for directory in ("", "member/wal") if has_volumes else ():
+        (member.data_dir / directory / "lost+found").mkdir(parents=True)
     add(cluster, number, learner=learner)
-    start_new(cluster, number, done)
+    start_new(scene, number)
+    scene.on_replaced(number)
     if learner:
-        complete(cluster, partial(cluster.promote_member, number))
+        complete(cluster, partial(scene.promote, number))
 
 
-def start_new(cluster: Cluster, number: int, done: Done) -> None:
+def start_new(scene: RealScene, number: int) -> None:
     """Start a member that has been added, and wait until it serves.
 
     It rightly gives up if it reaches no other member, or if the member list has changed since. It
     is then started again, with the current list.
     """
+    cluster = scene.cluster
     member = cluster.members[number]
     for attempt in range(1, JOIN_ATTEMPTS + 1):
-        excuse = Excuse(cluster, number)
+        mark = LogMark(cluster, number)
         try:
             cluster.start(number, wait=False)
             await_service(cluster, number)
             return
         except MemberEnded:
-            has_joined = (member.data_dir / "member" / "wal").exists()
-            if has_joined or _CRASH.search(excuse.text()) or attempt == JOIN_ATTEMPTS:
+            has_joined = any(member.data_dir.glob("member/wal/*.wal"))
+            if has_joined or _CRASH.search(mark.text()) or attempt == JOIN_ATTEMPTS:
                 raise
-        excuse.ends(done)
+        scene.excused.append(mark.section())
         time.sleep(attempt / 2)
         membership.update_initial_cluster(cluster, number)

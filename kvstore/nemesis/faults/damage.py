@@ -14,25 +14,25 @@ back that was not written; entries at the end may be missing, as after a torn wr
 import contextlib
 import shutil
 import tempfile
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 import grpc
 
-from jepsen.verdict import Finding
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.processes.server_version import is_kvstore
-from kvstore.nemesis.faults.base import (
-    SERVED,
-    Done,
-    Excuse,
-    Fault,
-    fewer_than_three,
-)
-from kvstore.nemesis.faults.processes import Kill
 from kvstore.nemesis.faults.torn_log import tear
+from kvstore.nemesis.kind import Resource, server_fault
+from kvstore.nemesis.real_scene import (
+    SERVED,
+    Anomaly,
+    LogMark,
+    RealScene,
+)
+from kvstore.nemesis.scene import Script
 from kvstore.pb import rpc_pb2
 from kvstore.server.storage.errors import StorageError
 from kvstore.server.storage.wal.log import Wal
@@ -43,115 +43,112 @@ START_S = 15.0
 HASH_S: Final = 20.0
 
 
-class TornLog(Kill):
+def _has_other_log(cluster: Cluster) -> str:
+    return "" if is_kvstore(cluster.program) else "it knows the log files of kvstore only"
+
+
+def _has_no_checksums(cluster: Cluster) -> str:
+    why = "the files of other servers have no checksums to detect it by"
+    return "" if is_kvstore(cluster.program) else why
+
+
+_damages = server_fault(
+    Resource.ALL,
+    ends_members=True,
+    takes_long=True,
+    needs_history=1,
+    min_members=3,
+    lacks=_has_no_checksums,
+)
+
+
+@server_fault(Resource.PROCESSES, ends_members=True, lacks=_has_other_log)
+def torn_log(scene: RealScene) -> Script:
     """SIGKILL a member during a write to its WAL, then restart the member."""
-
-    name = "torn-log"
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        return "" if is_kvstore(cluster.program) else "it knows the log files of kvstore only"
-
-    def victims(self) -> list[int]:
-        return [self.random.choice(self.up())]
-
-    def begin(self) -> Done:
-        done = super().begin()
-        folder = self.cluster.members[self.chosen[0]].data_dir / "member" / "wal"
-        done.detail = tear(folder, self.random)
-        if done.detail.endswith("nothing was torn"):
-            done.effect = 0
-        return done
+    victim = scene.pick()
+    scene.cluster.kill(victim)
+    detail = tear(scene.cluster.members[victim].data_dir / "member" / "wal", scene.random)
+    yield scene.counted(0 if detail.endswith("nothing was torn") else 1, detail)
+    scene.start_ended(victim)
 
 
-class DamagedBackend(Fault):
+@_damages
+def damaged_backend(scene: RealScene) -> Script:
     """Flip bits in a stopped member's database. Start the member, and later replace its disk."""
-
-    name = "damaged-backend"
-    ends_members = True
-    takes_long = True
-    _needs_history = True
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        if not is_kvstore(cluster.program):
-            return "the files of other servers have no checksums to detect it by"
-        return fewer_than_three(cluster)
-
-    def damage(self, folder: Path) -> str:
-        """Damage files below ``member/``. Returns what was done, "" if nothing could be."""
-        return flip_bits(folder / "snap" / "db", self.random, self.random.randint(1, MAX_FLIPS))
-
-    def begin(self) -> Done:
-        self._victim = victim = self.random.choice(self.up())
-        self._excuse = Excuse(self.cluster, victim)
-        done = self.hits(victim)
-        self.cluster.kill(victim)
-        folder = self.cluster.members[victim].data_dir / "member"
-        before = read_back(folder / "wal")
-        damage_text = self.damage(folder)
-        done.effect = int(bool(damage_text))
-        after = read_back(folder / "wal")
-        self.cluster.start(victim, wait=False)
-        outcome = self.serves_or_ends(victim, START_S)
-        done.detail = f"{damage_text}; {outcome}"
-        if outcome == SERVED:
-            description, finding = compare_logs(before, after)
-            done.detail += f" ({description})"
-            done.findings += [finding] if finding is not None else []
-        return done
-
-    def end(self, done: Done) -> None:
-        member = self.cluster.members[self._victim]
-        if not member.running:
-            done.detail += ", it is down"
-        else:
-            self._compare_state(done)
-        try:
-            self.cluster.replace_member(self._victim)
-        finally:
-            self._excuse.ends(done)
-        if disarm(self.cluster):
-            done.detail += ", CORRUPT was raised"
-
-    def _compare_state(self, done: Done) -> None:
-        """Compare the hash of the member's state with another member's, if both answer."""
-        others = [i for i in self.up() if i != self._victim]
-        if not others:
-            return
-        with contextlib.suppress(grpc.RpcError):
-            revision = self.cluster.status(self._victim).header.revision
-            own = self._hash(self._victim, revision)
-            other = self._hash(others[0], revision)
-            if own.compact_revision != other.compact_revision:
-                return
-            done.checked = 1
-            done.detail += ", same hash" if own.hash == other.hash else ", another hash"
-            if own.hash != other.hash:
-                text = f"{done.targets[0]} has hash {own.hash} at {revision}, not {other.hash}"
-                done.findings.append(Finding("damage is served", text))
-
-    def _hash(self, number: int, revision: int) -> Any:
-        request = rpc_pb2.HashKVRequest(revision=revision)
-        return self.cluster.admin.call(number, "Maintenance/HashKV", request, HASH_S)
+    yield from _damage(scene, _damage_backend)
 
 
-class DamagedLog(DamagedBackend):
+@_damages
+def damaged_log(scene: RealScene) -> Script:
     """Truncate a stopped member's WAL or flip bits in it. Start the member; later replace it."""
+    yield from _damage(scene, _damage_log)
 
-    name = "damaged-log"
 
-    def damage(self, folder: Path) -> str:
-        paths = sorted((folder / "wal").glob("*.wal"))
-        if not paths:
-            return ""
-        path = self.random.choice(paths)
-        if self.random.random() < 0.5:
-            return flip_bits(path, self.random, self.random.randint(1, MAX_FLIPS))
-        size = path.stat().st_size
-        with path.open("r+b") as file:
-            file.truncate(self.random.randrange(size))
-        return f"{path.name} is shorter"
+def _damage_backend(folder: Path, random: Random) -> str:
+    return flip_bits(folder / "snap" / "db", random, random.randint(1, MAX_FLIPS))
+
+
+def _damage_log(folder: Path, random: Random) -> str:
+    paths = sorted((folder / "wal").glob("*.wal"))
+    if not paths:
+        return ""
+    path = random.choice(paths)
+    if random.random() < 0.5:
+        return flip_bits(path, random, random.randint(1, MAX_FLIPS))
+    size = path.stat().st_size
+    with path.open("r+b") as file:
+        file.truncate(random.randrange(size))
+    return f"{path.name} is shorter"
+
+
+def _damage(scene: RealScene, damage: Callable[[Path, Random], str]) -> Script:
+    """`damage` changes files below ``member/``. It returns what it did, or "" if nothing."""
+    cluster = scene.cluster
+    victim = scene.pick()
+    mark = LogMark(cluster, victim)
+    cluster.kill(victim)
+    folder = cluster.members[victim].data_dir / "member"
+    before = read_back(folder / "wal")
+    done = damage(folder, scene.random)
+    after = read_back(folder / "wal")
+    cluster.start(victim, wait=False)
+    outcome = scene.serves_or_ends(victim, START_S)
+    injection = scene.counted(1 if done else 0, f"{done}; {outcome}")
+    if outcome == SERVED:
+        description, anomaly = compare_logs(before, after)
+        injection.detail += f" ({description})"
+        scene.anomalies += [anomaly] if anomaly else []
+    yield injection
+    is_running = cluster.members[victim].running
+    injection.detail += _compare_state(scene, victim) if is_running else ", it is down"
+    try:
+        cluster.replace_member(victim)
+    finally:
+        scene.excused.append(mark.section())
+    if disarm(cluster):
+        injection.detail += ", CORRUPT was raised"
+
+
+def _compare_state(scene: RealScene, victim: int) -> str:
+    """Compare the hash of a member's state with another's, if both answer. Return a remark."""
+    if not (others := scene.up(without=victim)):
+        return ""
+    call = scene.cluster.admin.call
+    try:
+        revision = scene.cluster.status(victim).header.revision
+        request = rpc_pb2.HashKVRequest(revision=revision)
+        own = call(victim, "Maintenance/HashKV", request, HASH_S)
+        other = call(others[0], "Maintenance/HashKV", request, HASH_S)
+    except grpc.RpcError:
+        return ""
+    if own.compact_revision != other.compact_revision:
+        return ""
+    scene.checked = 1
+    if own.hash == other.hash:
+        return ", same hash"
+    text = f"{scene.targets[0]} has hash {own.hash} at {revision}, not {other.hash}"
+    scene.found("damage is served", text)
+    return ", another hash"
 
 
 def read_back(wal_dir: Path) -> Recovered | StorageError:
@@ -169,20 +166,20 @@ def read_back(wal_dir: Path) -> Recovered | StorageError:
 
 def compare_logs(
     before: Recovered | StorageError, after: Recovered | StorageError
-) -> tuple[str, Finding | None]:
-    """Compare what a log read back before and after the damage. Returns a description, and a
-    finding if the member accepted damaged data."""
+) -> tuple[str, Anomaly | None]:
+    """Compare what a log read back before and after the damage. Returns a description, and an
+    anomaly if the member accepted damaged data."""
     if isinstance(before, StorageError):
         return f"its log could not be read: {before}", None
     if isinstance(after, StorageError):
-        return "", Finding("damage is served", f"it serves, although: {after}")
+        return "", Anomaly("damage is served", f"it serves, although: {after}")
     written = dict(enumerate(before.entries, before.snapshot.index + 1))
     read = dict(enumerate(after.entries, after.snapshot.index + 1))
     altered = [index for index, entry in read.items() if written.get(index, entry) != entry]
     made_up = [index for index in read if index > before.snapshot.index and index not in written]
     if altered or made_up or after.metadata != before.metadata:
         text = f"entries {(altered + made_up)[:5]} are read back, and were not written so"
-        return "", Finding("damaged record accepted", text)
+        return "", Anomaly("damaged record accepted", text)
     lost = len(written.keys() - read.keys())
     if lost:
         return f"the last {lost} entries are cut as a torn write", None

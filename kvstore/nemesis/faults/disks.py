@@ -13,17 +13,21 @@ import shutil
 import threading
 from collections.abc import Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
-from random import Random
-from typing import ClassVar, NamedTuple
+from typing import Final, NamedTuple
+from weakref import WeakKeyDictionary
 
-from jepsen.verdict import Finding
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.members import probes
-from kvstore.nemesis.faults import power_disk
-from kvstore.nemesis.faults.base import EXIT_S, Done, Excuse, Fault, Resource
-from kvstore.nemesis.faults.maintenance import Call
-from kvstore.nemesis.faults.syncs import SyncFault
+from kvstore.nemesis.faults import power_disk, shim, syncs
+from kvstore.nemesis.kind import Resource, server_fault
+from kvstore.nemesis.real_scene import (
+    EXIT_S,
+    LogMark,
+    RealScene,
+)
+from kvstore.nemesis.scene import Script, Wait
 from kvstore.pb import rpc_pb2
 from kvstore.system.files import preallocate
 
@@ -51,6 +55,11 @@ MIN_RATIO = 1.5
 MIN_SYNCS = 20
 """Minimum number of syncs by all members before the fault, and during it, to prove anything."""
 _SYNCS = r"^etcd_disk_wal_fsync_duration_seconds_(count|sum)(?:\{[^}]*\})? (\S+)$"
+_DISK_ERRORS: Final = WeakKeyDictionary[Cluster, str]()
+"""Why a cluster's small disk could not be created."""
+_on_syncs = partial(
+    server_fault, Resource.PROCESSES, prepare=shim.install, lacks=syncs.unchangeable
+)
 
 
 class SyncTime(NamedTuple):
@@ -84,195 +93,148 @@ def slowed(times: Sequence[tuple[SyncTime, SyncTime]]) -> tuple[int, str]:
     return longer_ms, f"syncs took {longer_ms} ms longer in total than at the earlier speed"
 
 
-class SlowDisk(Fault):
+@server_fault(Resource.PROCESSES | Resource.PEER_LINKS, may_miss=True)
+def slow_disk(scene: RealScene) -> Script:
     """Slow down the members' disk by writing and fsyncing other files on it.
 
-    The effect is the additional time that the members' own syncs took, in milliseconds.
+    The hits are the additional milliseconds that the members' own syncs took.
     """
-
-    name = "slow-disk"
-    may_miss = True
-    _resources = Resource.PROCESSES | Resource.PEER_LINKS
-
-    def __init__(self, cluster: Cluster, random: Random) -> None:
-        super().__init__(cluster, random)
-        self._stop = threading.Event()
-
-    def begin(self) -> Done:
-        folder = self.cluster.members[0].log_path.parent
-        earlier = self._syncs(self.up())
-        self._stop.wait(REFERENCE_S)
-        self._before = self._syncs(list(earlier))
-        self._reference = {i: now.since(earlier[i]) for i, now in self._before.items()}
-        self._writers = [
-            threading.Thread(
-                target=self._write, args=(folder / f"noise-{n}",), name="noise", daemon=True
-            )
-            for n in range(NOISE_WRITERS)
-        ]
-        for writer in self._writers:
-            writer.start()
-        return Done(self.names(list(self._before)))
-
-    def _write(self, path: Path) -> None:
-        noise = bytes(NOISE_BYTES)
-        with contextlib.suppress(OSError):  # stop writing if the disk fills up
-            descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DSYNC, 0o600)
-            try:
-                while not self._stop.is_set():
-                    for block in range(NOISE_BLOCKS):
-                        os.pwrite(descriptor, noise, block * NOISE_BYTES)
-                        if self._stop.is_set():
-                            break
-            finally:
-                os.close(descriptor)
-        path.unlink(missing_ok=True)
-
-    def _syncs(self, numbers: Sequence[int]) -> dict[int, SyncTime]:
-        """Return members' syncs since their start. Members that do not answer are left out."""
-        sync_times = {}
-        for number in numbers:
-            with contextlib.suppress(OSError, KeyError, ValueError):
-                text = probes.metrics(self.cluster, number, METRICS_S).decode()
-                values = dict(re.findall(_SYNCS, text, re.MULTILINE))
-                sync_times[number] = SyncTime(float(values["count"]), float(values["sum"]))
-        return sync_times
-
-    def end(self, done: Done) -> None:
-        after = self._syncs(list(self._before))
-        self._stop.set()
-        for writer in self._writers:
-            writer.join()
-        done.effect, done.detail = slowed(
-            [(self._reference[i], now.since(self._before[i])) for i, now in after.items()]
-        )
-
-    def abandon(self) -> None:
-        self._stop.set()
+    cluster = scene.cluster
+    earlier = _sync_times(cluster, scene.up())
+    yield Wait(REFERENCE_S)
+    before = _sync_times(cluster, list(earlier))
+    scene.target(*before)
+    stop = threading.Event()
+    scene.cleanup.callback(stop.set)
+    paths = [cluster.members[0].log_path.with_name(f"noise-{n}") for n in range(NOISE_WRITERS)]
+    writers = [
+        threading.Thread(target=_write_noise, args=(path, stop), name="noise", daemon=True)
+        for path in paths
+    ]
+    for writer in writers:
+        writer.start()
+    yield (injection := scene.counted())
+    after = _sync_times(cluster, list(before))
+    stop.set()
+    for writer in writers:
+        writer.join()
+    times = [(before[i].since(earlier[i]), now.since(before[i])) for i, now in after.items()]
+    injection.count, injection.detail = slowed(times)
 
 
-class SlowSync(SyncFault):
-    """Delay each fsync of one member by up to half a second."""
-
-    name = "slow-sync"
-
-    def delay_s(self) -> float:
-        return self.random.uniform(*SYNC_DELAY_S)
-
-    def begin(self) -> Done:
-        self._victim = self.random.choice(self.up())
-        self._excuse = Excuse(self.cluster, self._victim)
-        delay_s = self.delay_s()
-        log_alone = self.random.random() < 0.5
-        done = self.hits(self._victim)
-        self._log_alone = self.change_syncs(self._victim, delay_s, log_alone=log_alone)
-        done.detail = f"{delay_s:.2f} s each" if delay_s else ""
-        return done
-
-    def end(self, done: Done) -> None:
-        done.effect = self.mend_syncs()
-
-
-class FailingSync(SlowSync):
-    """Make every fsync of one member fail. The member must stop acknowledging writes and exit."""
-
-    name = "failing-sync"
-    ends_members = True
-
-    def delay_s(self) -> float:
-        return 0.0
-
-    def begin(self) -> Done:
-        done = super().begin()
-        self.ends(self._victim, END_S)
-        return done
-
-    def end(self, done: Done) -> None:
-        super().end(done)
-        done.detail = f"{done.effect} failed"
-        if self._log_alone:
-            done.detail += ", of the log alone"
-        must_end = done.effect > (0 if self._log_alone else MANY_FAILURES)
-        may_end_s = END_S if done.effect else 0.0
-        if self.ends(self._victim, EXIT_S if must_end else may_end_s):
-            self._excuse.ends(done)
-        elif must_end:
-            text = f"{done.targets[0]} runs on after {done.effect} failed syncs"
-            done.findings.append(Finding("failed syncs survived", text))
-        self.start_ended(self._victim)
-
-
-class FullDisk(Call):
-    """Fill one member's disk. The member may exit, or keep serving until it needs more space."""
-
-    name = "full-disk"
-    ends_members = True
-    _resources = Resource.ALL
-    _failed: ClassVar[str] = ""
-    """Why the disk could not be created."""
-
-    @classmethod
-    def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
-        if power_disk.missing():
-            return
-        member = cluster.members[-1]
-        cls._failed = ""
+def _write_noise(path: Path, stop: threading.Event) -> None:
+    noise = bytes(NOISE_BYTES)
+    with contextlib.suppress(OSError):  # stop writing if the disk fills up
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_DSYNC, 0o600)
         try:
-            own_disk = power_disk.PowerDisk(
-                cluster.directory.resolve(), f"{member.name}.disk", BACKING_BYTES, DISK_BYTES
-            )
-        except (power_disk.DiskError, OSError) as error:
-            cls._failed = str(error)
+            while not stop.is_set():
+                for block in range(NOISE_BLOCKS):
+                    os.pwrite(descriptor, noise, block * NOISE_BYTES)
+                    if stop.is_set():
+                        break
+        finally:
+            os.close(descriptor)
+    path.unlink(missing_ok=True)
+
+
+def _sync_times(cluster: Cluster, numbers: Sequence[int]) -> dict[int, SyncTime]:
+    """Return members' syncs since their start. Members that do not answer are left out."""
+    sync_times = {}
+    for number in numbers:
+        with contextlib.suppress(OSError, KeyError, ValueError):
+            text = probes.metrics(cluster, number, METRICS_S).decode()
+            values = dict(re.findall(_SYNCS, text, re.MULTILINE))
+            sync_times[number] = SyncTime(float(values["count"]), float(values["sum"]))
+    return sync_times
+
+
+@_on_syncs()
+def slow_sync(scene: RealScene) -> Script:
+    """Delay each fsync of one member by up to half a second."""
+    delay_s = scene.random.uniform(*SYNC_DELAY_S)
+    delayed = syncs.change(scene, scene.pick(), delay_s)
+    yield (injection := scene.counted(0, f"{delay_s:.2f} s each"))
+    injection.count = delayed.mend()
+
+
+@_on_syncs(ends_members=True)
+def failing_sync(scene: RealScene) -> Script:
+    """Make every fsync of one member fail. The member must stop acknowledging writes and exit."""
+    victim = scene.pick()
+    mark = LogMark(scene.cluster, victim)
+    failing = syncs.change(scene, victim, 0.0, log_alone=scene.random.random() < 0.5)
+    scene.ends(victim, END_S)
+    yield (injection := scene.counted())
+    injection.count = failed = failing.mend()
+    injection.detail = (
+        f"{failed} failed, of the log alone" if failing.log_alone else f"{failed} failed"
+    )
+    must_end = failed > (0 if failing.log_alone else MANY_FAILURES)
+    may_end_s = END_S if failed else 0.0
+    if scene.ends(victim, EXIT_S if must_end else may_end_s):
+        scene.excused.append(mark.section())
+    elif must_end:
+        scene.found(
+            "failed syncs survived", f"{scene.targets[0]} runs on after {failed} failed syncs"
+        )
+    scene.start_ended(victim)
+
+
+def _give_own_disk(cluster: Cluster, stack: ExitStack) -> None:
+    if power_disk.missing():
+        return
+    member = cluster.members[-1]
+    try:
+        own_disk = power_disk.PowerDisk(
+            cluster.directory.resolve(), f"{member.name}.disk", BACKING_BYTES, DISK_BYTES
+        )
+    except (power_disk.DiskError, OSError) as error:
+        _DISK_ERRORS[cluster] = str(error)
+        return
+    stack.callback(own_disk.remove)
+    stack.callback(_keep_data, own_disk.folder / "data", member.data_dir)
+    member.data_dir = own_disk.folder / "data"
+
+
+def _on_own_disk(cluster: Cluster) -> list[int]:
+    shared_device = cluster.directory.stat().st_dev
+    members = enumerate(cluster.members)
+    return [i for i, m in members if m.running and m.data_dir.parent.stat().st_dev != shared_device]
+
+
+def _lacks_own_disk(cluster: Cluster) -> str:
+    why = power_disk.missing() or _DISK_ERRORS.get(cluster)
+    return why or ("" if _on_own_disk(cluster) else "no member has its own disk")
+
+
+@server_fault(Resource.ALL, ends_members=True, prepare=_give_own_disk, lacks=_lacks_own_disk)
+def full_disk(scene: RealScene) -> Script:
+    """Fill one member's disk. The member may exit, or keep serving until it needs more space."""
+    if not (candidates := _on_own_disk(scene.cluster)):
+        yield scene.counted()
+        return
+    victim = scene.pick(candidates)
+    member = scene.cluster.members[victim]
+    mark = LogMark(scene.cluster, victim)
+    ballast = member.data_dir.parent / "ballast"
+    filled_bytes = _fill(ballast)
+    _write_until_exit(scene, victim)
+    yield (injection := scene.counted(0, f"{filled_bytes >> 20} MiB of ballast"))
+    if not member.running:
+        injection.count = 1
+        scene.excused.append(mark.section())
+    ballast.unlink()
+    scene.start_ended(victim)
+
+
+def _write_until_exit(scene: RealScene, victim: int) -> None:
+    """Write large values until the member exits. Small ones may fit in preallocated space."""
+    request = rpc_pb2.PutRequest(key=b"chaos/large", value=bytes(LARGE_BYTES))
+    for _ in range(MAX_LARGE_VALUES):
+        if not scene.cluster.members[victim].running:
             return
-        stack.callback(own_disk.remove)
-        stack.callback(_keep_data, own_disk.folder / "data", member.data_dir)
-        member.data_dir = own_disk.folder / "data"
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        why = power_disk.missing() or cls._failed
-        return why or ("" if cls._victims(cluster) else "no member has its own disk")
-
-    @staticmethod
-    def _victims(cluster: Cluster) -> list[int]:
-        shared_device = cluster.directory.stat().st_dev
-        members = enumerate(cluster.members)
-        return [
-            i for i, m in members if m.running and m.data_dir.parent.stat().st_dev != shared_device
-        ]
-
-    def begin(self) -> Done:
-        victims = self._victims(self.cluster)
-        if not victims:
-            return Done([])
-        self._victim = victims[0]
-        self._excuse = Excuse(self.cluster, self._victim)
-        self._ballast = self.cluster.members[self._victim].data_dir.parent / "ballast"
-        done = self.hits(self._victim)
-        filled_bytes = _fill(self._ballast)
-        self._write_until_exit()
-        done.detail = f"{filled_bytes >> 20} MiB of ballast"
-        return done
-
-    def _write_until_exit(self) -> None:
-        """Write large values until the member exits. Small ones may fit in preallocated space."""
-        member = self.cluster.members[self._victim]
-        for _ in range(MAX_LARGE_VALUES):
-            if not member.running:
-                return
-            request = rpc_pb2.PutRequest(key=b"chaos/large", value=bytes(LARGE_BYTES))
-            others = [i for i in self.up() if i != self._victim] or self.up()
-            self.call(self.random.choice(others), "KV/Put", request)
-        self.ends(self._victim, END_S)
-
-    def end(self, done: Done) -> None:
-        if not done.targets:
-            return
-        done.effect = int(not self.cluster.members[self._victim].running)
-        self._ballast.unlink()
-        if done.effect:
-            self._excuse.ends(done)
-        self.start_ended(self._victim)
+        scene.try_call(scene.random.choice(scene.up(without=victim) or [victim]), "KV/Put", request)
+    scene.ends(victim, END_S)
 
 
 def _keep_data(on_own_disk: Path, usual_place: Path) -> None:

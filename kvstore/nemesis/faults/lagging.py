@@ -1,22 +1,27 @@
-"""Faults that leave a follower so far behind that it needs a snapshot."""
+"""Faults that leave a member so far behind that it needs a snapshot."""
 
 import contextlib
 import re
 import time
 from collections.abc import Callable
-from random import Random
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 import grpc
+from google.protobuf.message import Message
 
-from jepsen.client import PIPELINE
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.members import probes
+from kvstore.cluster.members.requests import flood
 from kvstore.cluster.processes.launch import NotInTime, wait_until
 from kvstore.nemesis import tuning
 from kvstore.nemesis.faults import changes
-from kvstore.nemesis.faults.base import Done, Resource, fewer_than_three, starter
-from kvstore.nemesis.faults.links import LinkFault, cut
+from kvstore.nemesis.faults.links import NO_CHANGE, cut_off, drop_buffered
+from kvstore.nemesis.kind import Mix, Requires, Resource, server_fault
+from kvstore.nemesis.real_scene import (
+    RealScene,
+)
+from kvstore.nemesis.scene import Counted, Script, Wait
 from kvstore.pb import rpc_pb2
 
 CUT_OFF_S: Final = 7.0
@@ -25,11 +30,11 @@ RETENTION_TIMEOUTS: Final = 3
 """A leader keeps its log for a silent follower for two election timeouts. One more is a margin."""
 COMMIT_S: Final = 0.3
 """How long to wait for a member to commit its applied entries to the backend."""
-INSTALL_S: Final = 0.03
-"""Mean time from the first byte of a snapshot to the kill."""
 POLL_S: Final = 0.1
+FILE_POLL_S: Final = 0.001
 FLOOD_S: Final = 60.0
-RECEIPT_S: Final = 10.0
+CALL_S: Final = 10.0
+BATCH: Final = 256
 MAX_ENTRIES: Final = 20_000
 _ETCD_DEFAULTS: Final = {
     "snapshot-count": 100_000,
@@ -37,6 +42,29 @@ _ETCD_DEFAULTS: Final = {
     "election-timeout": 1_000,
 }
 _RECEIVED: Final = re.compile(rb"^etcd_network_snapshot_receive_success\S* (\S+)", re.MULTILINE)
+
+
+class _Pace(NamedTuple):
+    """What differs between a store under load and the small store of an episode.
+
+    Attributes:
+        rpc, filler: the request that fills the log.
+        receipt_s: how long to wait for a snapshot. The leader may have the entries, and send none.
+        install_s: the mean time from the first byte of a snapshot to the kill.
+    """
+
+    rpc: str
+    filler: Message
+    receipt_s: float
+    install_s: float
+
+
+_UNDER_LOAD: Final = _Pace("KV/Put", rpc_pb2.PutRequest(key=b"chaos/flood"), 10.0, 0.03)
+_AT_REST: Final = _Pace("Maintenance/Alarm", NO_CHANGE, 3.0, 0.01)
+
+
+def _pace(scene: RealScene) -> _Pace:
+    return _AT_REST if scene.is_at_rest else _UNDER_LOAD
 
 
 def setting(cluster: Cluster, name: str) -> int:
@@ -59,121 +87,149 @@ def snapshots_received(cluster: Cluster, member: int) -> float:
     return sum(map(float, _RECEIVED.findall(probes.metrics(cluster, member))))
 
 
-class _Lag(LinkFault):
-    """Cuts a follower off from its peers. Its clients and their watches stay."""
+def _keeps_too_much(cluster: Cluster) -> str:
+    return "it needs a lower --snapshot-count" if kept_entries(cluster) > MAX_ENTRIES else ""
 
-    takes_long = True
-    may_miss = True  # etcd keeps its whole log for 30 s after it has sent a snapshot
-    length = 0.0
-    _resources = Resource.ALL
 
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        if kept_entries(cluster) > MAX_ENTRIES:
-            return "it needs a lower --snapshot-count"
-        return fewer_than_three(cluster) or super().available(cluster)
+_lagging = partial(
+    server_fault,
+    Resource.ALL,
+    length=0,
+    takes_long=True,
+    may_miss=True,  # etcd keeps its whole log for 30 s after it has sent a snapshot
+    requires=Requires.LINKS,
+    min_members=3,
+    lacks=_keeps_too_much,
+)
 
-    def change(self) -> Done:
-        self._leader = self.leader()
-        self.victim = self.random.choice([i for i in self.up() if i != self._leader])
-        self._received = snapshots_received(self.cluster, self.victim)
-        self.set_links(self.around(self.victim), cut)
+
+class _Absence:
+    """The time for which one member is away from its peers, while they write."""
+
+    def __init__(self, scene: RealScene, *, is_killed: bool = False) -> None:
+        self._scene = scene
+        self._first_leader = scene.leader()
+        self.victim = scene.pick(scene.up(without=self._first_leader))
+        self._received = 0.0 if is_killed else snapshots_received(scene.cluster, self.victim)
+        self._fault = scene.cluster.kill(self.victim) if is_killed else cut_off(scene, self.victim)
         self._began = time.monotonic()
-        return self.hits(self.victim)
 
-    def leave_behind(self, done: Done, cut_off_s: float = 0.0) -> None:
-        """Write until the leader has compacted its log past the follower, then heal the links."""
-        target_index = self._last_index() + kept_entries(self.cluster) + PIPELINE
-        while self._last_index() < target_index and time.monotonic() < self._began + FLOOD_S:
-            self._write(PIPELINE)
-            if self.stopped():
-                break
-        heal_at = self._began + max(cut_off_s, retention_s(self.cluster))
-        while time.monotonic() < heal_at and not self.stopped():
-            time.sleep(POLL_S)
-        self._write(1)  # only a commit compacts the log
-        time.sleep(COMMIT_S)
-        assert self.cluster.links is not None
-        for member, dialer in self.around(self.victim):  # or buffered entries would still arrive
-            self.cluster.links.reset(member, dialer)
-        LinkFault.end(self, done)
+    def leader(self) -> int:
+        return self._scene.leader() if self.victim == self._first_leader else self._first_leader
+
+    def outlast_the_log(self, at_least_s: float = 0.0) -> Script:
+        """Write until the leader has compacted its log past the victim's."""
+        cluster = self._scene.cluster
+        self._write(kept_entries(cluster) + BATCH)
+        yield Wait(self._began + max(at_least_s, retention_s(cluster)) - time.monotonic())
+        self._write(setting(cluster, "snapshot-count") + 1)  # until the leader's next snapshot
+        yield Wait(COMMIT_S)  # only a commit compacts the log
 
     def _write(self, count: int) -> None:
-        put = starter(self.cluster, self._leader, "KV/Put", RECEIPT_S)
-        for call in [put(rpc_pb2.PutRequest(key=b"chaos/flood")) for _ in range(count)]:
-            call.exception()
+        scene = self._scene
+        pace = _pace(scene)
+        leader = self.leader()
+        deadline = time.monotonic() + FLOOD_S
+        for done in range(0, count, BATCH):
+            if scene.stopped() or time.monotonic() > deadline:
+                return
+            flood(scene.cluster, leader, pace.rpc, [pace.filler] * min(BATCH, count - done), CALL_S)
 
-    def _last_index(self) -> int:
-        return int(self.cluster.status(self._leader, FLOOD_S).raftIndex)
+    def reconnect(self) -> None:
+        drop_buffered(self._scene, self.victim)
+        self._fault.heal()
 
     def has_snapshot(self) -> bool:
-        return snapshots_received(self.cluster, self.victim) > self._received
+        return snapshots_received(self._scene.cluster, self.victim) > self._received
+
+    def count_snapshot(self, injection: Counted) -> None:
+        if _becomes_true(self._scene, self.has_snapshot, POLL_S):
+            injection.count = 1
+            injection.detail = "it gets a snapshot"
 
 
-class LagFollower(_Lag):
+@_lagging(
+    mixes=Mix.NONE, requires=Requires.NOTHING, ends_members=True, method=Cluster.lag, as_root=True
+)
+def lag(scene: RealScene) -> Script:
+    """Kill a follower, and start it once it needs a snapshot."""
+    absence = _Absence(scene, is_killed=True)
+    yield (injection := scene.counted())
+    yield from absence.outlast_the_log()
+    scene.start_ended(absence.victim)
+    absence.count_snapshot(injection)
+
+
+# Usually forbid compactions, which would cancel the watches that must survive a snapshot.
+@_lagging(needs_history=0.75)
+def lag_follower(scene: RealScene) -> Script:
     """Cut a follower off until it needs a snapshot, and change the membership meanwhile."""
-
-    name = "lag-follower"
-
-    def __init__(self, cluster: Cluster, random: Random) -> None:
-        super().__init__(cluster, random)
-        # Usually forbid compactions, which would cancel the watches that must survive a snapshot.
-        self._needs_history = random.random() < 0.75
-
-    def end(self, done: Done) -> None:
-        learner = changes.spare_member(self.cluster)
-        url = self.cluster.members[learner].peer_url
-        with contextlib.suppress(grpc.RpcError):  # --strict-reconfig-check refuses this
-            addition = rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
-            self.cluster.admin.call(self._leader, "Cluster/MemberAdd", addition, RECEIPT_S)
-        self.leave_behind(done, CUT_OFF_S)
-        done.effect = int(_becomes_true(self.has_snapshot))
-        changes.await_service(self.cluster)
-        changes.unlist(self.cluster, learner)
+    absence = _Absence(scene)
+    yield (injection := scene.counted())
+    # At rest, the caller's own requests change the membership, and no client waits for timeouts.
+    learner = None if scene.is_at_rest else _add_learner(scene, absence.leader())
+    yield from absence.outlast_the_log(0.0 if scene.is_at_rest else CUT_OFF_S)
+    absence.reconnect()
+    absence.count_snapshot(injection)
+    if learner is not None:
+        changes.await_service(scene.cluster)
+        changes.unlist(scene.cluster, learner)
 
 
-class KillInSnapshot(_Lag):
+def _add_learner(scene: RealScene, leader: int) -> int:
+    """Try to add a learner that never starts. --strict-reconfig-check refuses that."""
+    learner = changes.spare_member(scene.cluster)
+    url = scene.cluster.members[learner].peer_url
+    scene.try_call(
+        leader, "Cluster/MemberAdd", rpc_pb2.MemberAddRequest(peerURLs=[url], isLearner=True)
+    )
+    return learner
+
+
+@_lagging(ends_members=True)
+def kill_in_snapshot(scene: RealScene) -> Script:
     """SIGKILL a follower while it receives or installs a snapshot, then start it."""
-
-    name = "kill-in-snapshot"
-    ends_members = True
-
-    def end(self, done: Done) -> None:
-        folder = self.cluster.members[self.victim].data_dir / "member" / "snap"
-        time.sleep(COMMIT_S)  # let the follower store what it received before the cut
-        before = set(folder.glob("*"))
-        self.leave_behind(done)
-        done.effect = int(_becomes_true(lambda: bool(set(folder.glob("*")) - before), poll_s=0.001))
-        time.sleep(self.random.expovariate(1 / INSTALL_S))
-        self.cluster.kill(self.victim)
-        self.start_ended(self.victim)
+    absence = _Absence(scene)
+    yield (injection := scene.counted())
+    yield from absence.outlast_the_log()
+    folder = scene.cluster.members[absence.victim].data_dir / "member" / "snap"
+    files = set(folder.glob("*"))
+    absence.reconnect()
+    if _becomes_true(scene, lambda: not files.issuperset(folder.glob("*")), FILE_POLL_S):
+        injection.count = 1
+    time.sleep(scene.random.expovariate(1 / _pace(scene).install_s))
+    scene.cluster.kill(absence.victim)
+    scene.start_ended(absence.victim)
 
 
-class DefragmentInSnapshot(_Lag):
+@_lagging(ends_members=True)
+def defragment_in_snapshot(scene: RealScene) -> Script:
     """Defragment a follower repeatedly while it receives a snapshot, then kill and restart it."""
+    cluster = scene.cluster
+    absence = _Absence(scene)
+    victim = absence.victim
+    yield (injection := scene.counted())
+    target_revision = cluster.status(absence.leader(), CALL_S).header.revision + BATCH
 
-    name = "defragment-in-snapshot"
-    ends_members = True
+    def has_caught_up() -> bool:
+        with contextlib.suppress(grpc.RpcError):
+            cluster.admin.call(
+                victim, "Maintenance/Defragment", rpc_pb2.DefragmentRequest(), CALL_S
+            )
+            return bool(cluster.status(victim).header.revision >= target_revision)
+        return not cluster.members[victim].running
 
-    def end(self, done: Done) -> None:
-        request = rpc_pb2.DefragmentRequest()
-
-        def has_caught_up() -> bool:
-            with contextlib.suppress(grpc.RpcError):
-                self.cluster.admin.call(self.victim, "Maintenance/Defragment", request, RECEIPT_S)
-                return bool(self.cluster.status(self.victim).header.revision >= target_revision)
-            return not self.cluster.members[self.victim].running
-
-        target_revision = self.cluster.status(self._leader, RECEIPT_S).header.revision + PIPELINE
-        self.leave_behind(done)
-        done.effect = int(_becomes_true(has_caught_up, poll_s=0.0) and self.has_snapshot())
-        self.serves_or_ends(self.victim, RECEIPT_S)
-        time.sleep(COMMIT_S)
-        self.cluster.kill(self.victim)  # only a restart reveals damage in the member's files
-        self.start_ended(self.victim)
+    yield from absence.outlast_the_log()
+    absence.reconnect()
+    if _becomes_true(scene, has_caught_up, 0.0) and absence.has_snapshot():
+        injection.count = 1
+    scene.serves_or_ends(victim, CALL_S)
+    time.sleep(COMMIT_S)
+    cluster.kill(victim)  # only a restart reveals damage in the member's files
+    scene.start_ended(victim)
 
 
-def _becomes_true(condition: Callable[[], bool], poll_s: float = POLL_S) -> bool:
+def _becomes_true(scene: RealScene, condition: Callable[[], bool], poll_s: float) -> bool:
     with contextlib.suppress(NotInTime):
-        return wait_until(condition, RECEIPT_S, "a snapshot arrives", poll_s)
+        return wait_until(condition, _pace(scene).receipt_s, "a snapshot arrives", poll_s)
     return False

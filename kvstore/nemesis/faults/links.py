@@ -1,18 +1,22 @@
-"""Faults on links between members: cut, slow, lossy, flapping, half-open.
+"""Faults on the links between members, and on those to clients.
 
-They use what a `kvstore.cluster.proxies.links.network.Network` can do to a directed link. The
-effect is the number of bytes held back or dropped, or of connections broken.
+With proxies, a run that has faults on clients' links also has proxies in front of the client ports.
+They cost throughput, so other runs have none.
 """
 
-import threading
-from abc import abstractmethod
-from collections.abc import Callable, Collection
-from random import Random
+import time
+from functools import partial
+from itertools import permutations
+from typing import Final
 
-from kvstore.cluster.cluster import Cluster
-from kvstore.cluster.proxies.links.network import Ability
+from kvstore.cluster.faults.injection import Injection
+from kvstore.cluster.faults.links import cut_link
+from kvstore.cluster.members.requests import starter
 from kvstore.cluster.proxies.links.proxy import CLIENTS, Link
-from kvstore.nemesis.faults.base import Done, Fault, Resource, fewer_than_three
+from kvstore.nemesis.kind import Requires, Resource, server_fault
+from kvstore.nemesis.real_scene import Pair, RealScene, between
+from kvstore.nemesis.scene import Script, Wait
+from kvstore.pb import rpc_pb2
 
 DELAY_S = 0.1
 JITTER_S = 0.1
@@ -20,60 +24,13 @@ LOSS = 0.1
 BANDWIDTH = 200_000.0
 FLAP_S = (0.05, 0.5)
 """Shortest and longest time between two changes of a flapping link."""
-
-
-class LinkFault(Fault):
-    """A fault on links. Its effect is the number of bytes that they held back."""
-
-    _resources = Resource.PEER_LINKS
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        if cluster.links is None:
-            return "the cluster has no links that can be changed"
-        return super().available(cluster) if cluster.numbers[1:] else "it needs two members"
-
-    @abstractmethod
-    def change(self) -> Done:
-        """Change the links. Called by `begin`."""
-
-    def begin(self) -> Done:
-        self._changed: set[tuple[int, int]] = set()
-        self._before = self._held()
-        return self.change()
-
-    def end(self, done: Done) -> None:
-        done.effect = self._held() - self._before
-        self.set_links(self._changed, Link.heal)
-
-    def set_links(self, pairs: Collection[tuple[int, int]], change: Callable[[Link], None]) -> None:
-        """Apply `change` to these directed links, and remember them so that `end` heals them."""
-        assert self.cluster.links is not None
-        self._changed.update(pairs)
-        self.cluster.links.change(pairs, change)
-
-    def _held(self) -> int:
-        assert self.cluster.links is not None
-        on_clients = self._resources is Resource.CLIENT_LINKS
-        held = self.cluster.links.held().items()
-        return sum(count for pair, count in held if (CLIENTS in pair) == on_clients)
-
-    def around(self, *numbers: int) -> list[tuple[int, int]]:
-        """Return the links between some members and all others."""
-        return self.between(list(numbers), [i for i in self.cluster.numbers if i not in numbers])
-
-    def leader_first(self) -> list[int]:
-        """Return the leader, then the others in a drawn order. Only its links carry much."""
-        leader = self.leader()
-        others = [i for i in self.cluster.numbers if i != leader]
-        return [leader, *self.random.sample(others, len(others))]
-
-    def between(self, one: list[int], other: list[int]) -> list[tuple[int, int]]:
-        return [(a, b) for a in one for b in other] + [(b, a) for a in one for b in other]
-
-
-def cut(link: Link) -> None:
-    link.cut = True
+NO_CHANGE: Final = rpc_pb2.AlarmRequest(action="DEACTIVATE", memberID=1, alarm=rpc_pb2.NOSPACE)
+"""A request that goes through the log, changes nothing, and is not refused under any alarm."""
+UNCOMMITTED: Final = 500
+UNCOMMITTED_S: Final = 0.5
+"""The timeout of requests to a leader that is cut off. The others need as long to replace it."""
+_on_peers = partial(server_fault, Resource.PEER_LINKS, requires=Requires.LINKS, min_members=2)
+_on_clients = partial(server_fault, Resource.CLIENT_LINKS, requires=Requires.CLIENT_LINKS)
 
 
 def slow(link: Link) -> None:
@@ -81,185 +38,148 @@ def slow(link: Link) -> None:
     link.jitter_s = JITTER_S
 
 
-def cannot_delay(cluster: Cluster) -> str:
-    """Return why links cannot be slowed down, "" if they can."""
-    return cluster.links.lacks(Ability.DELAY) if cluster.links is not None else ""
+def cut_off(scene: RealScene, victim: int) -> Injection:
+    """Cut all links between a member and its peers. Its clients and their watches stay."""
+    if not (scene.is_at_rest and victim == scene.leader()):
+        return scene.links(scene.around(victim), cut_link)
+    # As clients would, end its log with entries that the next leader must replace.
+    send = starter(scene.cluster, victim, "Maintenance/Alarm", UNCOMMITTED_S)
+    injection = scene.links(scene.around(victim), cut_link)
+    for call in [send(NO_CHANGE) for _ in range(UNCOMMITTED)]:
+        call.exception()
+    return injection
 
 
-class PartitionHalves(LinkFault):
+def drop_buffered(scene: RealScene, victim: int) -> None:
+    """Reset a member's peer connections, or the entries in their buffers would still arrive."""
+    for member, dialer in scene.around(victim):
+        scene.reset(member, dialer)
+
+
+def _leader_first(scene: RealScene) -> list[int]:
+    """Return the leader, then the others in a drawn order. Only its links carry much."""
+    leader = scene.leader()
+    others = [i for i in scene.cluster.numbers if i != leader]
+    return [leader, *scene.random.sample(others, len(others))]
+
+
+def _all_links(scene: RealScene) -> set[Pair]:
+    return set(permutations(scene.target(*scene.cluster.numbers), 2))
+
+
+@_on_peers()
+def partition_halves(scene: RealScene) -> Script:
     """Split the members into two halves that cannot reach each other."""
-
-    name = "partition-halves"
-
-    def change(self) -> Done:
-        members = self.cluster.numbers
-        self.random.shuffle(members)
-        minority = members[: len(members) // 2]
-        self.set_links(self.around(*minority), cut)
-        return Done(self.names(minority))
+    members = scene.cluster.numbers
+    half = scene.target(*scene.random.sample(members, len(members) // 2))
+    yield scene.links(scene.around(*half), cut_link)
 
 
-class IsolateLeader(LinkFault):
+@_on_peers()
+def isolate_leader(scene: RealScene) -> Script:
     """Cut the leader off from all other members."""
-
-    name = "isolate-leader"
-
-    def change(self) -> Done:
-        leader = self.leader()
-        self.set_links(self.around(leader), cut)
-        return Done(self.names([leader]))
+    victim = scene.pick_leader()
+    yield cut_off(scene, victim)
+    if scene.is_at_rest:  # under load, messages that arrive late are part of the test
+        drop_buffered(scene, victim)
 
 
-class PartitionOneWay(LinkFault):
+@_on_peers()
+def partition_one_way(scene: RealScene) -> Script:
     """Cut a member's peer links in one direction, so that it can only send or only receive."""
-
-    name = "partition-one-way"
-
-    def change(self) -> Done:
-        victim = self.random.choice(self.up())
-        others = [i for i in self.cluster.numbers if i != victim]
-        deaf = self.random.random() < 0.5
-        pairs = [(i, victim) if deaf else (victim, i) for i in others]
-        self.set_links(pairs, cut)
-        return Done(self.names([victim]), "deaf" if deaf else "mute")
+    victim = scene.pick()
+    is_deaf = scene.random.random() < 0.5
+    pairs = [(a, b) for a, b in scene.around(victim) if victim == (b if is_deaf else a)]
+    yield scene.links(pairs, cut_link, "deaf" if is_deaf else "mute")
 
 
-class PartitionRing(LinkFault):
+@_on_peers(min_members=3)
+def partition_ring(scene: RealScene) -> Script:
     """Let each member reach only its two neighbours. Of three, cut one of the leader's links."""
-
-    name = "partition-ring"
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        return fewer_than_three(cluster) or super().available(cluster)
-
-    def change(self) -> Done:
-        order = self.leader_first()
-        count = len(order)
-        neighbours = {(order[i], order[(i + 1) % count]) for i in range(count)}
-        if count == 3:
-            neighbours.discard((order[0], order[1]))
-        cut_pairs = [
-            (a, b)
-            for a in order
-            for b in order
-            if a != b and (a, b) not in neighbours and (b, a) not in neighbours
-        ]
-        self.set_links(cut_pairs, cut)
-        return Done(self.names(order))
+    order = scene.target(*_leader_first(scene))
+    ring = [{a, b} for a, b in zip(order, [*order[1:], order[0]], strict=True)]
+    kept = ring[1:] if len(order) == 3 else ring
+    yield scene.links([pair for pair in permutations(order, 2) if set(pair) not in kept], cut_link)
 
 
-class PartitionBridge(LinkFault):
+@_on_peers(min_members=3)
+def partition_bridge(scene: RealScene) -> Script:
     """Split the members into two halves, except for one member that still reaches both."""
-
-    name = "partition-bridge"
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        return fewer_than_three(cluster) or super().available(cluster)
-
-    def change(self) -> Done:
-        *rest, bridge = self.leader_first()
-        half = len(rest) // 2
-        self.set_links(self.between(rest[:half], rest[half:]), cut)
-        return Done(self.names([bridge]), "is the bridge")
+    *rest, bridge = _leader_first(scene)
+    scene.target(bridge)
+    half = len(rest) // 2
+    yield scene.links(between(rest[:half], rest[half:]), cut_link, "is the bridge")
 
 
-class AllLinks(LinkFault):
-    """A fault that changes all links between members in the same way."""
-
-    def change(self) -> Done:
-        members = self.cluster.numbers
-        pairs = [(a, b) for a in members for b in members if a != b]
-        self.set_links(pairs, self.change_link)
-        return Done(self.names(members))
-
-    @abstractmethod
-    def change_link(self, link: Link) -> None:
-        """Change one link."""
-
-
-class SlowLinks(AllLinks):
+@_on_peers(requires=Requires.LINKS | Requires.DELAYS)
+def slow_links(scene: RealScene) -> Script:
     """Delay all traffic between members by 0.1 to 0.2 s."""
-
-    name = "slow-links"
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        return super().available(cluster) or cannot_delay(cluster)
-
-    def change_link(self, link: Link) -> None:
-        slow(link)
+    yield scene.links(_all_links(scene), slow)
 
 
-class LossyLinks(AllLinks):
+@_on_peers()
+def lossy_links(scene: RealScene) -> Script:
     """Drop a tenth of the traffic between members, and limit the bandwidth."""
 
-    name = "lossy-links"
-
-    def change_link(self, link: Link) -> None:
+    def lossy(link: Link) -> None:
         link.loss = LOSS
         link.bytes_per_s = BANDWIDTH
 
-
-class Resets(LinkFault):
-    """Reset all connections between a member and the others."""
-
-    name = "resets"
-    length = 0.0
-
-    def change(self) -> Done:
-        assert self.cluster.links is not None
-        victim = self.random.choice(self.up())
-        self._broken = self.cluster.links.reset(victim)
-        return Done(self.names([victim]))
-
-    def end(self, done: Done) -> None:
-        super().end(done)
-        done.effect = self._broken
+    yield scene.links(_all_links(scene), lossy)
 
 
-class FlappingLinks(LinkFault):
+@_on_peers(length=0)
+def flapping_links(scene: RealScene) -> Script:
     """Cut and heal all links of a member several times a second."""
-
-    name = "flapping-links"
-
-    def __init__(self, cluster: Cluster, random: Random) -> None:
-        super().__init__(cluster, random)
-        self._stop = threading.Event()
-
-    def change(self) -> Done:
-        victim = self.random.choice(self.up())
-        self._pairs = self.around(victim)
-        self._count = 0
-        self._thread = threading.Thread(target=self._flap, name="flapping", daemon=True)
-        self._thread.start()
-        return Done(self.names([victim]))
-
-    def _flap(self) -> None:
-        while not self._stop.is_set():
-            self._count += 1
-            self.set_links(self._pairs, cut if self._count % 2 else Link.heal)
-            self._stop.wait(self.random.uniform(*FLAP_S))
-
-    def end(self, done: Done) -> None:
-        self._stop.set()
-        self._thread.join()
-        super().end(done)
-        done.detail = f"{(self._count + 1) // 2} times"
-
-    def abandon(self) -> None:
-        self._stop.set()
+    pairs = scene.around(scene.pick())
+    end = time.monotonic() + scene.usual_s
+    cuts = [scene.links(pairs, cut_link)]
+    yield (injection := scene.together(cuts))
+    while True:
+        yield Wait(scene.random.uniform(*FLAP_S))
+        cuts[-1].heal()
+        yield Wait(min(scene.random.uniform(*FLAP_S), end - time.monotonic()))
+        if time.monotonic() >= end or scene.stopped():
+            break
+        cuts.append(scene.links(pairs, cut_link))
+    injection.detail = f"{len(cuts)} times"
 
 
-class HalfOpen(LinkFault):
+@_on_peers(takes_long=True)
+def half_open(scene: RealScene) -> Script:
     """Drop all traffic on a member's peer connections, but leave them open. New ones work."""
+    assert scene.cluster.links is not None
+    victim = scene.pick()
+    injection = scene.links(scene.around(victim), lambda _: None)  # it only counts the lost bytes
+    injection.detail = f"{scene.cluster.links.lose(victim)} connections"
+    yield injection
 
-    name = "half-open"
-    takes_long = True
 
-    def change(self) -> Done:
-        assert self.cluster.links is not None
-        victim = self.random.choice(self.up())
-        count = self.cluster.links.lose(victim)
-        return Done(self.names([victim]), f"{count} connections")
+@_on_peers(length=0)
+def resets(scene: RealScene) -> Script:
+    """Reset all connections between a member and the others."""
+    yield scene.counted(scene.reset(scene.pick()))
+
+
+@_on_clients()
+def client_cut(scene: RealScene) -> Script:
+    """Cut off a healthy member from its clients; pending requests stay open."""
+    yield scene.links(between([CLIENTS], [scene.pick()]), cut_link)
+
+
+@_on_clients()
+def client_mute(scene: RealScene) -> Script:
+    """Drop a member's responses to clients, so that every operation's outcome is unknown."""
+    yield scene.links([(scene.pick(), CLIENTS)], cut_link)
+
+
+@_on_clients(requires=Requires.CLIENT_LINKS | Requires.DELAYS)
+def client_slow(scene: RealScene) -> Script:
+    """On a minority of the members, delay incoming client traffic by 0.1 to 0.2 s."""
+    yield scene.links(between([CLIENTS], scene.pick_any_minority()), slow)
+
+
+@_on_clients()
+def client_reset(scene: RealScene) -> Script:
+    """Reset all client connections of a member."""
+    yield scene.counted(scene.reset(scene.pick(), CLIENTS))

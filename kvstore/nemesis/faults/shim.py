@@ -11,6 +11,7 @@ import os
 import shutil
 import subprocess
 import time
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
@@ -37,7 +38,7 @@ class _Page(ctypes.Structure):
     )
 
 
-def install(cluster: Cluster) -> None:
+def install(cluster: Cluster, _: ExitStack | None = None) -> None:
     """Make all members start with the library if there is a C compiler. May be called again."""
     compiler = None if needs_linux(_FEATURE) else shutil.which("cc")
     if compiler is None or any(_VARIABLE in m.environment for m in cluster.members):

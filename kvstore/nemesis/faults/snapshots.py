@@ -6,24 +6,29 @@ at the snapshot's revision show whether anything is missing or different. This p
 snapshot whatever program the cluster runs, as both understand the file.
 """
 
+import contextlib
 import errno
 import os
 import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Final
 
-from google.protobuf.message import Message
+import grpc
 
-from jepsen.verdict import Finding
 from kvstore.client import Rpcs
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.processes.environment import child_environment
 from kvstore.cluster.processes.launch import MemberEnded, NotInTime
-from kvstore.nemesis.faults.base import Done, Resource
-from kvstore.nemesis.faults.maintenance import Call
+from kvstore.nemesis.kind import Resource, server_fault
+from kvstore.nemesis.real_scene import (
+    CALL_S,
+    RealScene,
+)
+from kvstore.nemesis.scene import Script
 from kvstore.pb import rpc_pb2
 
 TIMEOUT_S: Final = 60.0
@@ -38,77 +43,72 @@ class Refused(Exception):
     """A valid snapshot cannot be restored."""
 
 
-class SnapshotRestore(Call):
+@server_fault(Resource.ALL, needs_history=1)
+def snapshot_restore(scene: RealScene) -> Script:
     """Restore a member's snapshot into a separate cluster, and compare it with the original."""
-
-    name = "snapshot-restore"
-    _resources = Resource.ALL
-    _needs_history = True
-
-    def begin(self) -> Done:
-        number = self.random.choice(self.up())
-        done = Done(self.names([number]))
-        # Ask the same member: a snapshot holds its own state, and others may be ahead (MNT-25).
-        request = rpc_pb2.RangeRequest(key=b"health")
-        prior_read: Any = self.call(number, "KV/Range", request)
-        if prior_read is None:
-            return done
-        folder = Path(tempfile.mkdtemp(prefix="restored-", dir=self.cluster.directory))
+    number = scene.pick()
+    injection = scene.counted()
+    # Ask the same member: a snapshot holds its own state, and others may be ahead (MNT-25).
+    if prior_read := scene.try_call(number, "KV/Range", rpc_pb2.RangeRequest(key=b"health")):
+        folder = Path(tempfile.mkdtemp(prefix="restored-", dir=scene.cluster.directory))
         try:
-            self._save(number, folder / "snapshot.db")
-            with Cluster(1, folder, links=False) as single:
-                single.root_password = self.cluster.root_password
-                try:
-                    restore(single, folder / "snapshot.db")
-                except Refused as refused:
-                    done.effect = done.checked = 1
-                    done.findings.append(Finding("snapshot cannot be restored", str(refused)))
-                else:
-                    self._compare(single, prior_read.header.revision, done)
+            save(scene.cluster, number, folder / "snapshot.db")
+            injection.detail = _restore_and_compare(scene, folder, prior_read.header.revision)
+            injection.count = scene.checked = 1
         finally:
-            if not done.findings:
+            if not scene.anomalies:
                 shutil.rmtree(folder)
-        return done
+    yield injection
 
-    def _ask(self, method: str, request: Message) -> Any:
-        """Ask the members one after another; return None if none answers."""
-        for number in self.up():
-            response = self.call(number, method, request)
-            if response is not None:
-                return response
-        return None
 
-    def _save(self, number: int, path: Path) -> None:
-        """Download a member's snapshot to `path`. Raises grpc.RpcError."""
-        call = Rpcs(self.cluster.channel(number))["Maintenance/Snapshot"]
-        metadata = self.cluster.admin.metadata(number)
-        with path.open("wb") as file:
-            for response in call(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S, metadata=metadata):
-                file.write(response.blob)
+def save(cluster: Cluster, number: int, path: Path) -> None:
+    """Download a member's snapshot to `path`. Raises grpc.RpcError."""
+    call = Rpcs(cluster.channel(number))["Maintenance/Snapshot"]
+    metadata = cluster.admin.metadata(number)
+    with path.open("wb") as file:
+        for response in call(rpc_pb2.SnapshotRequest(), timeout=TIMEOUT_S, metadata=metadata):
+            file.write(response.blob)
 
-    def _compare(self, single: Cluster, min_revision: int, done: Done) -> None:
+
+def _restore_and_compare(scene: RealScene, folder: Path, min_revision: int) -> str:
+    """Check the snapshot in a folder, and return a description of the result."""
+    with Cluster(1, folder, links=False) as single:
+        single.root_password = scene.cluster.root_password
+        try:
+            restore(single, folder / "snapshot.db")
+        except Refused as refused:
+            scene.found("snapshot cannot be restored", str(refused))
+            return ""
         revision = single.status(0, timeout_s=TIMEOUT_S).header.revision
-        done.effect = done.checked = 1
-        done.detail = f"revision {revision}"
         if revision < min_revision:
             text = f"a snapshot asked for at revision {min_revision} ends at {revision}"
-            done.findings.append(Finding("snapshot lacks acknowledged writes", text))
-            return
-        version = self.cluster.status(self.up()[0], timeout_s=TIMEOUT_S).version
-        request = rpc_pb2.HashKVRequest(revision=revision)
-        original = self._ask("Maintenance/HashKV", request)
-        restored = SnapshotRestore(single, self.random)._ask("Maintenance/HashKV", request)
-        if original is None or restored is None or not version.startswith(SAME_HASH_VERSIONS):
-            return
-        if original.compact_revision != restored.compact_revision:
-            done.detail += ", compacted meanwhile"
-        elif original.hash != restored.hash:
-            text = (
-                f"at revision {revision} the cluster has hash {original.hash}, not {restored.hash}"
-            )
-            done.findings.append(Finding("restored snapshot differs", text))
-        else:
-            done.detail += ", same hash"
+            scene.found("snapshot lacks acknowledged writes", text)
+            return f"revision {revision}"
+        return f"revision {revision}{_compare_hashes(scene, single, revision)}"
+
+
+def _compare_hashes(scene: RealScene, single: Cluster, revision: int) -> str:
+    version = scene.cluster.status(scene.up()[0], timeout_s=TIMEOUT_S).version
+    original = _hash(scene.cluster, scene.up(), revision)
+    restored = _hash(single, [0], revision)
+    if original is None or restored is None or not version.startswith(SAME_HASH_VERSIONS):
+        return ""
+    if original.compact_revision != restored.compact_revision:
+        return ", compacted meanwhile"
+    if original.hash == restored.hash:
+        return ", same hash"
+    text = f"at revision {revision} the cluster has hash {original.hash}, not {restored.hash}"
+    scene.found("restored snapshot differs", text)
+    return ""
+
+
+def _hash(cluster: Cluster, numbers: Sequence[int], revision: int) -> Any:
+    """Ask the members one after another; return None if none answers."""
+    request = rpc_pb2.HashKVRequest(revision=revision)
+    for number in numbers:
+        with contextlib.suppress(grpc.RpcError):
+            return cluster.admin.call(number, "Maintenance/HashKV", request, CALL_S)
+    return None
 
 
 def restore(single: Cluster, snapshot: Path) -> None:

@@ -16,7 +16,7 @@ import grpc
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.processes.launch import NotInTime, wait_until
 from kvstore.nemesis.faults import shim, strace
-from kvstore.nemesis.faults.base import Fault, Resource
+from kvstore.nemesis.real_scene import RealScene
 from kvstore.pb import rpc_pb2
 from kvstore.system import needs_linux, procfs
 
@@ -25,41 +25,22 @@ STALL_S: Final = 1000.0
 _ATTACH_S: Final = 10.0
 
 
-class SyncFault(Fault):
-    """A fault that changes the syncs of one member."""
+def unchangeable(cluster: Cluster) -> str:
+    """Return why the members' syncs cannot be changed, or "" if they can."""
+    if why := needs_linux("changing a member's syncs"):
+        return why
+    if not (why := shim.missing(cluster)):
+        return ""
+    if not shutil.which("strace"):
+        return f"{why}, and there is no strace"
+    return "" if _strace_works(cluster) else f"{why}, and strace cannot change them"
 
-    _resources = Resource.PROCESSES
-    _syncs: _Syncs | None = None
 
-    @classmethod
-    def prepare(cls, cluster: Cluster, stack: ExitStack) -> None:
-        shim.install(cluster)
-
-    @classmethod
-    def available(cls, cluster: Cluster) -> str:
-        if why := needs_linux("changing a member's syncs"):
-            return why
-        if not (why := shim.missing(cluster)):
-            return ""
-        if not shutil.which("strace"):
-            return f"{why}, and there is no strace"
-        return "" if _strace_works(cluster) else f"{why}, and strace cannot change them"
-
-    def change_syncs(self, number: int, delay_s: float, *, log_alone: bool = False) -> bool:
-        """Delay a member's syncs; 0 makes them fail. Returns whether only the log is affected."""
-        self._syncs = _Syncs(self.cluster, number, delay_s, log_alone)
-        return self._syncs.log_alone
-
-    def mend_syncs(self) -> int:
-        """Let the syncs work again, and return how many were hit."""
-        syncs, self._syncs = self._syncs, None
-        if syncs is None:
-            return 0
-        syncs.mend()
-        return syncs.hits
-
-    def abandon(self) -> None:
-        self.mend_syncs()
+def change(scene: RealScene, number: int, delay_s: float, *, log_alone: bool = False) -> Syncs:
+    """Change a member's syncs until they are mended, at the latest when the script ends."""
+    syncs = Syncs(scene.cluster, number, delay_s, log_alone)
+    scene.cleanup.callback(syncs.mend)
+    return syncs
 
 
 def _strace_works(cluster: Cluster) -> bool:
@@ -73,13 +54,13 @@ def _strace_works(cluster: Cluster) -> bool:
         return syncs.hits > 0
 
     with contextlib.suppress(NotInTime, RuntimeError), ExitStack() as stack:
-        syncs = _Syncs(cluster, number, delay_s=0.001, log_alone=False)
+        syncs = Syncs(cluster, number, delay_s=0.001, log_alone=False)
         stack.callback(syncs.mend)
         return any(is_hit() for _ in range(20))
     return False
 
 
-class _Syncs:
+class Syncs:
     """Delays one member's syncs, or makes them fail with EIO if the delay is 0.
 
     Attributes:
@@ -122,10 +103,15 @@ class _Syncs:
             return self._shim.sync_hits - self._before
         return _read(self._trace).count("sync(")
 
-    def mend(self) -> None:
-        if self._shim is not None:
+    def mend(self) -> int:
+        """Let the syncs work again, and return how many were hit. It may be called again."""
+        if self._shim is None:
+            self._detach()
+        else:
             self._shim.syncs()
-            return
+        return self.hits
+
+    def _detach(self) -> None:
         self._strace.send_signal(signal.SIGINT)  # strace detaches from the member
         try:
             self._strace.wait(_ATTACH_S)

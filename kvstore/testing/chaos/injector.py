@@ -12,11 +12,11 @@ from kvstore.cluster.kubernetes.control_plane import ControlPlane
 from kvstore.cluster.proxies.rpcs.activity import Activity, Need
 from kvstore.cluster.recording import records
 from kvstore.nemesis.driver import Nemesis
-from kvstore.nemesis.faults import Fault
-from kvstore.nemesis.faults.apiserver import RestartApiserver
-from kvstore.nemesis.faults.catalogue import Scripted, kind_of
-from kvstore.nemesis.kind import Copy, Kind
+from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.progress import Progress
+from kvstore.nemesis.real_scene import RealScene
+from kvstore.nemesis.scene import Copy
+from kvstore.nemesis.script_run import ScriptRun
 from kvstore.nemesis.settling import Settling
 from kvstore.testing.chaos import habits, schedule
 from kvstore.testing.chaos.outcome import Outcome
@@ -103,8 +103,8 @@ class Injector:
                 record = await self._inject(each)
                 if self._settling and record.effect and each.name == "pause-holder":
                     self._settling.note_thaw()
-                if not record.effect and (kind := kind_of(catalogue[each.name])):
-                    self._missed[kind.needs] = record.end
+                if not record.effect:
+                    self._missed[catalogue[each.name].needs] = record.end
                 if record.effect or not over.is_set():  # omit a fault cut short by the run's end
                     self._outcome.steps.append((each.step, record))
 
@@ -192,8 +192,8 @@ class Injector:
     def _skips(self, name: str) -> bool:
         """Return whether to skip a default fault, because it cannot affect the program."""
         plan = self._plan
-        kind = kind_of(self._plan.catalogue[name])
-        if name in plan.named_faults or plan.steps or kind is None:
+        kind = plan.catalogue[name]
+        if name in plan.named_faults or plan.steps:
             return False
         if need := kind.lacking(self._activity) or self._unmet_need(kind):
             self._outcome.unfelt[name] = need
@@ -210,23 +210,22 @@ class Injector:
         return self._met is None or self._met.get(need, 0) > self._missed.get(need, 0)
 
     def _seconds(self, each: Timed) -> float:
-        if (kind := kind_of(fault := self._plan.catalogue[each.name])) is None:
-            return each.usual_s * fault.length
+        kind = self._plan.catalogue[each.name]
         left_s = self._end - time.monotonic() if self._plan.steps is None else float("inf")
         return kind.seconds(each.usual_s, left_s, self._activity)
 
-    def _fault(self, each: Timed) -> Fault:
+    def _fault(self, each: Timed) -> ScriptRun:
         random = Random(f"{self._plan.seed}/{each.number}")
-        fault = self._plan.catalogue[each.name](self._cluster, random)
-        fault.used = self._activity.member
-        fault.stopped = self._nemesis.stop.is_set
-        if isinstance(fault, RestartApiserver) and self._plane:
-            fault.plane = self._plane
-        if isinstance(fault, Scripted):
-            fault.scene.activity = self._activity
-            fault.scene.copies = self._copies
-            fault.scene.plane = self._plane
-            fault.scene.usual_s = each.usual_s
-            fault.scene.is_idle = not self._has_habit(Need.CALL)
-            fault.scene.may_revoke = "expire-lease" in self._plan.faults and not self._plane
-        return fault
+        scene = RealScene(
+            self._cluster,
+            random,
+            random,
+            activity=self._activity,
+            copies=self._copies,
+            may_revoke="expire-lease" in self._plan.faults and not self._plane,
+            plane=self._plane,
+            usual_s=each.usual_s,
+            is_idle=not self._has_habit(Need.CALL),
+            stopped=self._nemesis.stop.is_set,
+        )
+        return ScriptRun(self._plan.catalogue[each.name], scene)

@@ -15,7 +15,7 @@ from kvstore.cluster.recording.causes import is_outage
 from kvstore.cluster.recording.recorder import Recorder
 from kvstore.nemesis import interrupts
 from kvstore.nemesis.driver import Nemesis
-from kvstore.nemesis.kubernetes_kinds import past_lease_s
+from kvstore.nemesis.faults.controllers import past_lease_s
 from kvstore.nemesis.progress import Progress
 from kvstore.testing.chaos.copies import Copy
 from kvstore.testing.chaos.plan import Plan
@@ -78,7 +78,7 @@ class Deployment:
         outages = [
             (fault.start, now if fault is self._nemesis.current else fault.end)
             for fault in self._nemesis.injected
-            if is_outage(fault, self._plan.catalogue[fault.name]._reach, copy.name)
+            if is_outage(fault, self._plan.catalogue[fault.name].reach, copy.name)
         ]
         calls = self._proxy.recorded(lambda recorder: recorder.calls_of(copy.name, began))
         return leadership.has_lost_lease(calls, outages, now, now if healing is None else healing)

@@ -7,8 +7,8 @@ from typing import Final
 from kvstore.cluster.recording import records
 from kvstore.cluster.recording.records import NS_PER_S, Validity
 from kvstore.cluster.recording.run import Exit, Recording, Role
-from kvstore.nemesis import failing_writes
-from kvstore.nemesis.faults import Fault
+from kvstore.nemesis.faults import failing_writes
+from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.steps import Step
 from kvstore.testing.chaos import untested
 from kvstore.testing.chaos.compare import findings
@@ -52,7 +52,7 @@ class Outcome:
         control: the recording of the control run, if the checks have needed one.
     """
 
-    catalogue: Mapping[str, type[Fault]]
+    catalogue: Mapping[str, Kind]
     recording: Recording = field(default_factory=Recording)
     processes: list[Copy] = field(default_factory=list)
     steps: list[tuple[Step, records.Fault]] = field(default_factory=list)

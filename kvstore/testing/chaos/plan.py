@@ -11,7 +11,8 @@ from kvstore.cluster.processes import program
 from kvstore.cluster.proxies.rpcs.own_user import OwnUser
 from kvstore.cluster.proxies.rpcs.proxy import PROGRAM
 from kvstore.cluster.recording.run import Recording
-from kvstore.nemesis.faults import FOR_CONTROLLERS, FOR_PROGRAMS, Fault
+from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS
+from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.steps import Step
 from kvstore.testing.checks import verdict
 
@@ -108,8 +109,8 @@ class Plan:
         return options
 
     @property
-    def catalogue(self) -> Mapping[str, type[Fault]]:
-        return FOR_CONTROLLERS if self.kubernetes else FOR_PROGRAMS
+    def catalogue(self) -> Mapping[str, Kind]:
+        return FOR_CONTROLLERS if self.kubernetes else FAULTS
 
     @property
     def names(self) -> list[str]:

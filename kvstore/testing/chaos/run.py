@@ -6,21 +6,21 @@ import time
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Final, Never
 
-from jepsen.rounds.recorder import Recorder as History
-from jepsen.verdict import Finding
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.kubernetes.control_plane import ControlPlane
 from kvstore.cluster.kubernetes.programs import APISERVER
 from kvstore.cluster.proxies.rpcs.activity import Activity
 from kvstore.cluster.recording.calls import Call
 from kvstore.cluster.recording.recorder import Recorder
-from kvstore.cluster.recording.records import NS_PER_S, Sample, Validity
+from kvstore.cluster.recording.records import NS_PER_S, Sample
 from kvstore.cluster.recording.run import Change, Exit, Process, Recording, Role
 from kvstore.nemesis import interrupts
 from kvstore.nemesis.driver import Nemesis
 from kvstore.nemesis.progress import Progress
+from kvstore.nemesis.real_scene import Anomaly
+from kvstore.nemesis.run_log import RunLog
 from kvstore.nemesis.sampling import sample_forever
 from kvstore.testing.chaos import habits, ports, set_up, store_events
 from kvstore.testing.chaos.copies import MAX_NOT_FOUND, Copy
@@ -62,7 +62,7 @@ class Run:
         self.progress = progress
         self.plane = plane
         self._proxy = cluster.calls
-        self._history = History()
+        self._history = RunLog[Never]()
         self.outcome = Outcome(plan.catalogue)
         self.now = self._history.now
         self._recorder = Recorder(self.now)
@@ -171,7 +171,7 @@ class Run:
             outcome.untested = outcome.untested or _not_recovered(outages[0])
         findings = [
             *self.nemesis.ended,
-            *(f for done in self.nemesis.done for f in done.findings),
+            *(each for scene in self.nemesis.scenes for each in scene.anomalies),
         ]
         outcome.notes += [f"In the cluster, {f.kind}: {f.text}" for f in findings]
         return outcome
@@ -197,7 +197,7 @@ class Run:
             calls,
             processes,
             [fault for _, fault in outcome.steps],
-            lambda name: self.plan.catalogue[name]._reach,
+            lambda name: self.plan.catalogue[name].reach,
             [record for record in self._history.records if isinstance(record, Sample)],
             self.restarts.healing,
         )
@@ -280,9 +280,8 @@ class Run:
     async def heal(self) -> int:
         """End all faults, and return the time at which all members served. Raises Untested."""
         self.progress.phase("healing")
-        for verdict in await self.nemesis.recover():
-            if verdict.validity is not Validity.VALID:
-                raise Untested(_not_recovered(verdict.findings[0]))
+        if outages := await self.nemesis.recover():
+            raise Untested(_not_recovered(outages[0]))
         self.restarts.healing = self.now()
         return self.restarts.healing
 
@@ -340,6 +339,6 @@ class Run:
         return False
 
 
-def _not_recovered(finding: Finding) -> str:
+def _not_recovered(finding: Anomaly) -> str:
     why = finding.text.partition("\n")[0]
     return f"the cluster did not recover ({why})"

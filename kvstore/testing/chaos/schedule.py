@@ -8,13 +8,12 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final, NamedTuple
 
-from kvstore.nemesis import kubernetes_kinds
-from kvstore.nemesis.faults import FOR_CONTROLLERS, FOR_PROGRAMS, IN_FRONT, Fault
-from kvstore.nemesis.faults.catalogue import kind_of
+from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS, IN_FRONT
+from kvstore.nemesis.faults import controllers
 from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.steps import Step
 
-Catalogue = Mapping[str, type[Fault]]
+Catalogue = Mapping[str, Kind]
 AIMED_EVERY: Final = 3
 """How many ordinary faults come between two repeats of a fault that is aimed at a call site."""
 EARLY: Final = 0.25
@@ -55,7 +54,7 @@ def steps(
     names: Sequence[str],
     fault_s: float,
     pause_s: float,
-    catalogue: Catalogue = FOR_PROGRAMS,
+    catalogue: Catalogue = FAULTS,
     first: Sequence[str] = (),
 ) -> Iterator[Timed]:
     """Yield steps without end, numbered from 1.
@@ -94,7 +93,7 @@ def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
     return [s._replace(name=names[s.number]) for s in first if s.number in names]
 
 
-def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[Kind]:
+def closing(names: Sequence[str], catalogue: Catalogue = FAULTS) -> list[Kind]:
     """Return the faults that are repeated at the end, ordered so that none undoes another.
 
     Their damage can be permanent, but a check sees that only if no later fault repairs it.
@@ -104,9 +103,7 @@ def closing(names: Sequence[str], catalogue: Catalogue = FOR_PROGRAMS) -> list[K
     if catalogue is FOR_CONTROLLERS:
         # Any other fault can make a controller relist or restart, which would repair the damage.
         return (
-            [kind for kind in last if kind.name in kubernetes_kinds.KINDS]
-            if len(set(names)) > 1
-            else []
+            [kind for kind in last if kind.name in controllers.KINDS] if len(set(names)) > 1 else []
         )
     return last if any(kind.repairs for kind in kinds) and len(kinds) > 1 else []
 
@@ -121,5 +118,4 @@ def closing_start(names: Sequence[str], catalogue: Catalogue) -> int:
 
 
 def _kinds(names: Iterable[str], catalogue: Catalogue) -> list[Kind]:
-    """Return the `Kind` of each fault, skipping the server-testing faults, which have none."""
-    return [kind for name in names if (kind := kind_of(catalogue[name]))]
+    return [catalogue[name] for name in names]

@@ -16,8 +16,9 @@ import grpc
 
 from kvstore.cluster.faults.injection import FaultMissed, Injection
 from kvstore.cluster.processes.launch import NotInTime, never
-from kvstore.nemesis.catalogue import KINDS, defaults, known
-from kvstore.nemesis.kind import Exact, Kind, Mix, Scene, Wait
+from kvstore.nemesis.catalogue import SIMULATED, defaults, known
+from kvstore.nemesis.kind import Kind, Mix
+from kvstore.nemesis.scene import Exact, Scene, Wait
 from kvstore.nemesis.steps import Step
 from kvstore.system.clock import monotonic
 from kvstore.testing.simulation import freezes
@@ -74,7 +75,9 @@ class Chaos:
         self._steps = 0
         has_all_kinds = Random(f"{seed}/kinds").random() < ALL_KINDS_SHARE
         self._disabled = {
-            name for name in KINDS if Random(f"{seed}/{name}").random() < 0.5 and not has_all_kinds
+            name
+            for name in SIMULATED
+            if Random(f"{seed}/{name}").random() < 0.5 and not has_all_kinds
         }
 
     async def run(self, seconds: float, faults: Iterable[str], without: Iterable[str]) -> None:
@@ -110,7 +113,9 @@ class Chaos:
 
     def unfelt(self) -> frozenset[str]:
         """Return the requested fault kinds for which the program has had no suitable activity."""
-        return frozenset(name for name in self.named if KINDS[name].lacking(self._world.activity))
+        return frozenset(
+            name for name in self.named if SIMULATED[name].lacking(self._world.activity)
+        )
 
     def _begin(self, number: int, period: _Period, done: Callable[[], None]) -> None:
         def finish(task: asyncio.Task[None]) -> None:
@@ -122,7 +127,7 @@ class Chaos:
     async def _run_step_pair(self, number: int, period: _Period) -> None:
         random = Random(f"{self._seed}/kind {number}")
         activity = self._world.activity
-        kinds = (KINDS[name] for name in period.names)
+        kinds = (SIMULATED[name] for name in period.names)
         drawn = sorted(
             kinds, key=lambda k: (k.name in period.disabled, random.expovariate(k.weight))
         )
@@ -154,10 +159,11 @@ class Chaos:
             running().random_source,
             self._world.activity,
             copies,
+            name=drawn,
             may_revoke="expire-lease" in period.names,
             exact=Exact(_set_freeze_trap, recovering=bool(restarted)),
         )
-        return await _inject(KINDS[drawn], scene, period.end)
+        return await _inject(SIMULATED[drawn], scene, period.end)
 
 
 def _set_freeze_trap(

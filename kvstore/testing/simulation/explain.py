@@ -12,7 +12,7 @@ from kvstore.api.version import own_version
 from kvstore.cluster.recording import causes, file
 from kvstore.cluster.recording.records import NS_PER_S, Validity
 from kvstore.cluster.recording.run import Line
-from kvstore.nemesis.catalogue import KINDS
+from kvstore.nemesis.catalogue import SIMULATED
 from kvstore.testing.checks.control import DOUBT
 from kvstore.testing.checks.finding import Found
 from kvstore.testing.report import program
@@ -111,7 +111,7 @@ def _write(
         keys=evidence.keys(outcome, outcome.verdict.history) if outcome.error else (),
         notes=notes,
         facts={"seed": str(outcome.plan.seed), "kvstore": own_version(), "time": "virtual"},
-        explain=lambda kind: KINDS[kind].meaning,
+        explain=lambda kind: SIMULATED[kind].meaning,
     )
     try:
         path = settings.current().new_folder() / "report.html"

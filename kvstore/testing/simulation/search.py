@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from typing import Any, Concatenate, Final, NoReturn
 
 from kvstore.cluster.credentials.security import User, parse_users
-from kvstore.nemesis.catalogue import KINDS
+from kvstore.nemesis.catalogue import SIMULATED
 from kvstore.system.clock import monotonic
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import PATIENCE_S
@@ -256,7 +256,7 @@ class _Search:
         if idle := tally.idle():
             raise SimulationError(f"the program achieved nothing in {seeds}: {idle}")
         for kind in sorted(tally.unfelt or ()):
-            need = KINDS[kind].felt_with or KINDS[kind].needs
+            need = SIMULATED[kind].felt_with or SIMULATED[kind].needs
             raise SimulationError(f"{kind} had nothing to hit in any seed: it needs {need}")
         if never := [f'"{name}"' for name, times in tally.reached.items() if not times]:
             raise SimulationError(f"sometimes: {' and '.join(never)} never came true in {seeds}")

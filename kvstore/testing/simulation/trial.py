@@ -22,7 +22,7 @@ from kvstore.cluster.recording.records import NS_PER_S, Validity
 from kvstore.cluster.recording.run import Exit, Recording
 from kvstore.cluster.recording.run import Process as RecordedProcess
 from kvstore.nemesis import steps
-from kvstore.nemesis.catalogue import KINDS, known
+from kvstore.nemesis.catalogue import SIMULATED, known
 from kvstore.nemesis.steps import Step
 from kvstore.testing.checks import after_healing
 from kvstore.testing.checks.verdict import FAULT_FREE_S, Verdict, judge
@@ -312,7 +312,7 @@ class _Trial:
             world.recorder.calls(),
             map(self._recorded, world.processes.values()),
             self._cluster.records(),
-            lambda name: KINDS[name].reach,
+            lambda name: SIMULATED[name].reach,
             world.members.samples,
             self._healed_at,
         )

@@ -5,7 +5,7 @@ from random import Random
 from kvstore.cluster.kubernetes.proxy.writes import Attempt
 from kvstore.cluster.recording import requests
 from kvstore.cluster.recording.calls import Call
-from kvstore.nemesis.failing_writes import MAX_NAMES, FailingWrites
+from kvstore.nemesis.faults.failing_writes import MAX_NAMES, FailingWrites
 
 
 def failed_in_a_period(rule, writes, number):

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.client import ClientError
 from kvstore.cluster.processes.launch import PROGRAM
-from kvstore.nemesis.catalogue import CATALOGUE
+from kvstore.nemesis.catalogue import METHODS
 from kvstore.testing import Cluster, FaultMissed, wait_until
 
 DEADLINE_S = 40.0
@@ -30,7 +30,7 @@ def cluster(started):
 
 
 def test_every_fault_is_a_method_of_the_same_name():
-    for name, fault in CATALOGUE.items():
+    for name, fault in METHODS.items():
         assert getattr(Cluster, name.replace("-", "_")) is fault
 
 

@@ -12,7 +12,7 @@ from kvstore.cluster.proxies.rpcs.refusal import REFUSAL_S, Refusal
 from kvstore.cluster.recording.causes import Causes
 from kvstore.cluster.recording.records import Fault
 from kvstore.cluster.recording.run import Reach, Recording
-from kvstore.nemesis.catalogue import KINDS
+from kvstore.nemesis.catalogue import SIMULATED
 from kvstore.testing import simulate
 from tests.testing.simulation.fixtures import reports_stay_in_the_tests_folder  # noqa: F401
 
@@ -107,9 +107,9 @@ def test_a_refusal_follows_its_incident_and_is_put_down_to_the_same_fault(servic
 
 
 def test_every_incident_has_a_kind_whose_recovery_fails():
-    incidents = [name for name, kind in KINDS.items() if kind.closing]
+    incidents = [name for name, kind in SIMULATED.items() if kind.closing]
     expected = {f"{name}+fail" for name in incidents} - {"compact-watch+fail"} | {"fail-reload"}
-    assert expected <= set(KINDS)
+    assert expected <= set(SIMULATED)
 
 
 def test_nothing_is_refused_before_the_incident_and_only_so_many_steps_after_it():

@@ -6,8 +6,7 @@ from kvstore.cluster.kubernetes.leadership import has_lost_lease
 from kvstore.cluster.recording.calls import Call, Hit
 from kvstore.cluster.recording.causes import is_outage
 from kvstore.cluster.recording.records import Fault
-from kvstore.nemesis.faults.apiserver import RestartApiserver
-from kvstore.nemesis.faults.catalogue import ON_KUBERNETES
+from kvstore.nemesis.catalogue import FOR_CONTROLLERS
 
 S = 10**9
 
@@ -81,5 +80,5 @@ def test_a_candidate_has_no_lease_to_lose():
 )
 def test_faults_that_leave_no_failed_request_are_outages(name, target, expected):
     fault = Fault(name=name, targets=(target,), start=0, end=1)
-    kinds = ON_KUBERNETES | {RestartApiserver.name: RestartApiserver}
-    assert is_outage(fault, kinds[name]._reach, "copy 1") is expected
+    kinds = FOR_CONTROLLERS
+    assert is_outage(fault, kinds[name].reach, "copy 1") is expected

@@ -6,12 +6,12 @@ from kvstore.cluster.recording import causes
 from kvstore.cluster.recording.calls import Call, Hit
 from kvstore.cluster.recording.records import Fault
 from kvstore.cluster.recording.run import Process, Recording
-from kvstore.nemesis.catalogue import KINDS
+from kvstore.nemesis.catalogue import SIMULATED
 
 S = 10**9
 QUICK = Call(5 * S, 5 * S + 1000, "Put", member="m1")
 LOST = Call(5 * S, 5 * S, "Put", hits=(Hit(5 * S, "lose-answer"),))
-REACH = {name: kind.reach for name, kind in KINDS.items()}
+REACH = {name: kind.reach for name, kind in SIMULATED.items()}
 
 
 def touching(fault, calls, until=10 * S):

@@ -12,7 +12,7 @@ from kvstore.cli.local.fault_socket import Request, connect, send_request
 from kvstore.cli.ui_faults import faults_of
 from kvstore.client import Client, ClientError, Compacted, OutcomeUnknown
 from kvstore.cluster.processes.launch import wait_until
-from kvstore.nemesis.catalogue import CATALOGUE
+from kvstore.nemesis.catalogue import METHODS
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, paste
 from tests.dashboard.web.dashboards import button, started
 from tests.harness.ports import free_base_port
@@ -33,10 +33,11 @@ def hiccup(self, number: Target, *, times: int = 2):
 
 if {"local", "ui"} & set(sys.orig_argv):
     from dataclasses import replace
-    from kvstore.nemesis.catalogue import CATALOGUE, OFFERED
-    kind = replace(OFFERED["pause"], name="hiccup", method=hiccup, discards="its breath")
-    OFFERED["hiccup"] = kind
-    CATALOGUE["hiccup"] = hiccup
+    from kvstore.nemesis.catalogue import METHODS
+    from kvstore.nemesis.catalogue import FAULTS
+    kind = replace(FAULTS["pause"], name="hiccup", method=hiccup, discards="its breath")
+    FAULTS["hiccup"] = kind
+    METHODS["hiccup"] = hiccup
 '''
 
 
@@ -92,8 +93,8 @@ def inject(page, fault, **texts):
 def test_a_lost_answer_hits_the_users_write_and_the_page_shows_the_hit(ui, client, visit):
     page = visit(ui, "break")
     offered = page.get_by_label("All faults").locator("li b")
-    expect(offered).to_have_count(len(CATALOGUE))
-    assert set(offered.all_inner_texts()) == set(CATALOGUE)
+    expect(offered).to_have_count(len(METHODS))
+    assert set(offered.all_inner_texts()) == set(METHODS)
     assert offered.first.inner_text() == "lose-answer"
     inject(page, "lose-answer", Prefix="jobs/", Count="1")
     injected = page.get_by_label("Injected faults")

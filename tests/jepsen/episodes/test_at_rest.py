@@ -18,22 +18,20 @@ pytestmark = pytest.mark.medium
 
 
 class Patient(Random):
-    """Draws a partition for a lag, and the longest wait before a kill."""
-
-    def random(self):
-        return 0.9
+    """Draws the longest wait before a member ends."""
 
     def choice(self, choices):
         return max(choices)
 
 
-def fault(script, session, victim):
-    return contextlib.contextmanager(script)(session, victim, Patient())
+def fault(name, session, victim):
+    [chosen] = (each for each in faults.FAULTS if each.name == name)
+    return faults.around_requests(chosen, session, victim, Patient())
 
 
 def delete_compact_and_restart(directory, program):
     with new_session(directory, program=program) as session:
-        with fault(faults.terminate, session, 0):
+        with fault("terminate", session, 0):
             session.call(0, "KV/Put", {"key": b"a"})
             session.call(0, "KV/DeleteRange", {"key": b"a"})
             session.call(0, "KV/Compact", {"revision": 3, "physical": True})
@@ -53,7 +51,7 @@ def revoke_a_permission_during_a_lag(directory, program):
         session.call(leader, "Auth/RoleGrantPermission", {"name": "red", "perm": {"key": b"a"}})
         session.call(leader, "Auth/AuthEnable")
         survey(session, [victim], [b"a"])
-        with fault(faults.lag, session, victim):
+        with fault("lag-follower", session, victim):
             session.call(leader, "Auth/RoleRevokePermission", {"role": "red", "key": b"a"})
         assert lagging.snapshots_received(session.cluster, victim)
         survey(session, [victim], [b"a"])
@@ -63,7 +61,7 @@ def revoke_a_permission_during_a_lag(directory, program):
 def write_while_the_former_leader_lags(directory, program):
     with new_session(directory, 3, program) as session:
         victim = session.cluster.leader()
-        with fault(faults.lag, session, victim):
+        with fault("lag-follower", session, victim):
             session.call(session.present[0], "KV/Put", {"key": b"a"})
         survey(session, [victim], [b"a"])
         return session

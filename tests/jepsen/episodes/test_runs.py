@@ -53,8 +53,8 @@ def test_an_episode_without_its_seed_is_a_usage_error(tmp_path):
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_episodes_of_one_pass_have_every_fault(seed):
-    episodes = sum(kind.weight for kind in faults.KINDS)
-    assert {fault_of(seed, number + 1, 3) for number in range(episodes)} == {*faults.KINDS}
+    episodes = sum(kind.weight for kind in faults.FAULTS)
+    assert {fault_of(seed, number + 1, 3) for number in range(episodes)} == {*faults.FAULTS}
     assert not any(fault_of(seed, number + 1, 2).needs_three for number in range(episodes))
 
 
@@ -83,7 +83,7 @@ def test_episodes_are_left_out_only_under_flags_that_would_make_them_blame_the_s
 
 @pytest.mark.long
 @pytest.mark.parametrize("secure", [[], ["--tls", "--user=app:pw"]], ids=["plain", "secure"])
-@pytest.mark.parametrize("kind", faults.KINDS, ids=lambda kind: kind.name)
+@pytest.mark.parametrize("kind", faults.FAULTS, ids=lambda kind: kind.name)
 def test_kvstore_passes_an_episode_of_each_fault(kind, secure, tmp_path):
     words = [f"--seed={SEED}", f"--episode={first_episode_with(kind)}", *secure]
     code, output = chaos_here(tmp_path, *words)
@@ -154,7 +154,7 @@ def test_episodes_run_in_a_network_namespace_too(tmp_path):
 def test_a_crash_is_a_finding_even_if_the_fault_would_start_the_member_again(tmp_path, monkeypatch):
     def crash_before_a_kill(episode):
         crash = RequestKind("crash", lambda draws: draws.session.cluster.members[0].kill(), 0)
-        episode._inject(faults.kill_all, 0, [crash])
+        episode._inject(faults.KILL, 0, [crash])
 
     verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, crash_before_a_kill, only=1)
     assert [finding.kind for finding in verdict.findings] == [outcomes.MEMBER_ENDED]
@@ -223,12 +223,12 @@ def test_a_run_whose_time_is_up_goes_on_until_each_fault_has_had_two_episodes(
     ran = []
 
     def run(episode):
-        if episode.fault.script is faults.restore:
-            raise faults.Unavailable("etcdutl is missing")
+        if episode.fault.name == "rollback":
+            raise outcomes.Unavailable("etcdutl is missing")
         ran.append(episode.fault.name)
 
     verdict, _ = run_instead_of_an_episode(tmp_path, monkeypatch, run, owes_episodes=True)
-    assert {*ran} == {kind.name for kind in faults.possible(1)} - {"restore"}
+    assert {*ran} == {kind.name for kind in faults.possible(1)} - {"rollback"}
     assert min(Counter(ran).values()) >= 2
     assert verdict.validity is Validity.VALID
 
@@ -236,7 +236,7 @@ def test_a_run_whose_time_is_up_goes_on_until_each_fault_has_had_two_episodes(
 @pytest.mark.medium
 def test_the_verdicts_line_names_the_owed_episodes_for_which_time_ran_out(tmp_path, monkeypatch):
     def run(episode):
-        if episode.fault.script is faults.kill:
+        if episode.fault is faults.KILL:
             raise Unanswered("KV/Put", "Put timed out", is_steady=False)
 
     def overtime_s(run):

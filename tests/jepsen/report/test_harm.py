@@ -21,7 +21,7 @@ WORST_FIRST = [
     ("logs", "crash in the log"),
     ("watchers", "prev_kv missing"),
 ]
-MAKES_A_FINDING = {"Finding", "finding", "_finding", "_report"}
+MAKES_A_FINDING = {"Finding", "finding", "_finding", "_report", "Anomaly", "found"}
 
 
 def invalid(checker: str, kind: str, time: int = 0) -> Verdict:

@@ -12,7 +12,7 @@ from jepsen.report import glossary, headline
 from jepsen.report.terminal import summary
 from jepsen.verdict import Finding, Findings, Verdict
 from kvstore.cluster.recording.records import Fault, Validity
-from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.catalogue import SERVER_MIX
 from tests.jepsen.reports import MS, register, stale_read
 
 STALE = "Invalid: a read on m2 returned the old value 712, 9 ms after 744 was acknowledged."
@@ -23,9 +23,9 @@ VALID = [Verdict("set", Validity.VALID, 5)]
     ("hits", "words"),
     [
         ([], "without any fault"),
-        (["kill"], f"under 1 fault of 1 kind, out of {len(FAULTS)}"),
-        (["kill", "pause", "kill"], f"under 3 faults of 2 kinds, out of {len(FAULTS)}"),
-        (list(FAULTS), f"under {len(FAULTS)} faults of all {len(FAULTS)} kinds"),
+        (["kill"], f"under 1 fault of 1 kind, out of {len(SERVER_MIX)}"),
+        (["kill", "pause", "kill"], f"under 3 faults of 2 kinds, out of {len(SERVER_MIX)}"),
+        (list(SERVER_MIX), f"under {len(SERVER_MIX)} faults of all {len(SERVER_MIX)} kinds"),
     ],
 )
 def test_a_valid_run_counts_only_the_faults_that_hit(hits: list[str], words: str) -> None:

@@ -14,7 +14,7 @@ from jepsen.rounds.recorder import Recorder
 from jepsen.verdict import Finding, Verdict
 from jepsen.workloads import WORKLOADS
 from kvstore.cluster.recording.records import Fault, Sample, Validity, reigns
-from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.catalogue import SERVER_MIX
 from tests.jepsen.reports import register, server_page, stale_read
 from tests.jepsen.served import serve_registers
 
@@ -165,7 +165,7 @@ def test_every_check_is_explained() -> None:
 
 def test_the_page_names_faults_and_healing_and_says_unknown() -> None:
     page = server_page(valid=True)
-    for name in (*FAULTS, "healing"):
+    for name in (*SERVER_MIX, "healing"):
         assert f'<div class="name">{name}</div>' in page
     assert "unknown outcome" in page
     assert not re.search(r"\binfo\b", page)

@@ -18,12 +18,12 @@ from kvstore.cli.main import GC_OBJECTS
 from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.cluster.processes.server_version import ask
 from kvstore.nemesis import tuning
-from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.catalogue import SERVER_MIX
 
 MIX: Final = Plan(
     seed=4,
     overlap=True,
-    required=tuple(FAULTS),
+    required=tuple(SERVER_MIX),
     # Short faults, and a rate that leaves two cores some air: it is the faults that should make
     # members slow, not the load.
     fault_s=1.2,

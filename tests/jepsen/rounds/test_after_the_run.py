@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.verdict import Finding
-from kvstore.nemesis.faults import FAULTS, Done, Fault, power_disk
+from kvstore.nemesis.faults import power_disk
 from kvstore.testing import wait_until
 from tests.harness.chaos import chaos, chaos_here, jepsen_here, start
 from tests.harness.etcdctl import distro_binary
+from tests.harness.faults import lend
 
 pytestmark = pytest.mark.medium
 
@@ -37,13 +37,11 @@ def test_etcd_diverges_only_after_the_other_checks_and_the_narrower_command_show
 def test_the_narrower_command_has_the_password_on_the_terminal_but_not_in_the_report(
     tmp_path, monkeypatch
 ):
-    class Finds(Fault):
-        name = "finds"
+    def finds(scene):
+        scene.found("damage is served", "by m0")
+        yield scene.counted(1)
 
-        def begin(self):
-            return Done([], effect=1, findings=[Finding("damage is served", "by m0")])
-
-    monkeypatch.setitem(FAULTS, Finds.name, Finds)
+    lend(monkeypatch, finds)
     words = ["--faults=finds,pause", "--every-fault", "--seconds=1", "--pause-seconds=0.1"]
     monkeypatch.setattr("jepsen.cli.server_command.NARROW_S", 0.5)
     _, output = chaos_here(tmp_path, *SMALL, *words, "--user=app:s3cret")

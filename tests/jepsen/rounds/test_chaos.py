@@ -21,7 +21,7 @@ from jepsen.runner import HISTORY, Plan, run
 from jepsen.verdict import Finding
 from jepsen.workloads import WORKLOADS
 from kvstore.cluster.recording.records import Fault, Sample, Validity
-from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.catalogue import SERVER_MIX
 from tests.harness.chaos import jepsen_here
 from tests.harness.etcdctl import distro_binary
 from tests.jepsen.rounds import mix, senders
@@ -46,7 +46,7 @@ def test_under_all_faults_and_all_workloads_every_promise_is_kept(tmp_path: Path
 
     faults = [record for record in result.records if isinstance(record, Fault)]
     kinds = {fault.name for fault in faults}
-    assert kinds | set(result.left_out) == set(FAULTS)
+    assert kinds | set(result.left_out) == set(SERVER_MIX)
     assert len(said) >= len(faults) + len(result.left_out)
 
     ops = [record for record in result.records if isinstance(record, Op)]

@@ -28,12 +28,13 @@ from kvstore.cluster.members.probes import http_get
 from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.cluster.recording import records
 from kvstore.cluster.recording.records import Validity
+from kvstore.nemesis.catalogue import FAULTS
 from kvstore.nemesis.driver import start_cluster
-from kvstore.nemesis.faults import FAULTS, Done, Fault, lagging, leaders
-from kvstore.nemesis.faults.processes import KillOne, Pause
+from kvstore.nemesis.faults import basic, lagging, leaders
 from kvstore.testing import CLIENTS, Cluster, NotInTime
 from tests.harness.chaos import chaos_here
 from tests.harness.etcdctl import distro_binary
+from tests.harness.faults import begun, lend
 from tests.harness.linux import only_on_linux
 from tests.jepsen.episodes import planted
 
@@ -98,15 +99,12 @@ def test_a_new_voter_that_is_never_admitted_beside_a_hanging_disk_is_found(tmp_p
 def test_a_member_that_cannot_start_is_reported_and_replaced_and_faults_go_on(
     tmp_path, monkeypatch
 ):
-    class Wreck(Fault):
-        name = "wreck"
+    def wreck(scene):
+        scene.cluster.kill(0)
+        (scene.cluster.members[0].data_dir / "member/snap/db").write_bytes(b"no database")
+        yield scene.counted(1)
 
-        def begin(self):
-            self.cluster.kill(0)
-            (self.cluster.members[0].data_dir / "member/snap/db").write_bytes(b"no database")
-            return Done([], effect=1)
-
-    monkeypatch.setitem(FAULTS, Wreck.name, Wreck)
+    lend(monkeypatch, wreck)
     result = run_in_order(tmp_path, "wreck", "compact")
     assert "a member ended by itself" in kinds_of_findings(result)
     assert "no recovery" not in kinds_of_findings(result)
@@ -159,9 +157,8 @@ def test_an_interrupted_run_does_not_wait_for_a_follower_to_fall_behind(tmp_path
     monkeypatch.setattr(lagging, "RETENTION_TIMEOUTS", 3600)
     with Cluster(3, tmp_path, flags=QUICK) as cluster:
         cluster.start()
-        fault = lagging.KillInSnapshot(cluster, Random(1))
-        fault.stopped = lambda: True
-        waiting = threading.Thread(target=fault.leave_behind, args=[fault.begin()], daemon=True)
+        fault = begun("kill-in-snapshot", cluster, stopped=lambda: True)
+        waiting = threading.Thread(target=fault.end, daemon=True)
         waiting.start()
         waiting.join(DEADLINE_S)
         assert not waiting.is_alive()
@@ -173,11 +170,10 @@ def test_a_majority_that_does_not_serve_without_its_leader_is_a_finding(tmp_path
     monkeypatch.setattr(leaders, "LEADER_S", 0)
     with Cluster(3, tmp_path) as cluster:
         cluster.start()
-        fault = leaders.UnseatLeaders(cluster, Random(1))
-        done = fault.begin()
+        fault = begun("unseat-leaders", cluster)
         cluster.pause("follower")
-        fault.end(done)
-    assert [finding.kind for finding in done.findings] == ["a majority does not serve"]
+        fault.end()
+    assert [anomaly.kind for anomaly in fault.scene.anomalies] == ["a majority does not serve"]
 
 
 def test_clients_go_on_while_their_calls_to_a_silent_member_stay_open(tmp_path):
@@ -230,9 +226,8 @@ def test_a_workload_whose_first_write_fails_makes_the_run_unknown_and_ends_no_ot
 def test_the_end_of_a_fault_on_links_leaves_the_links_of_another_alone(tmp_path):
     with Cluster(3, tmp_path, client_links=True) as cluster:
         cluster.start()
-        FAULTS["client-mute"](cluster, Random(1)).begin()
-        partition = FAULTS["partition-halves"](cluster, Random(1))
-        partition.end(partition.begin())
+        begun("client-mute", cluster)
+        begun("partition-halves", cluster).end()
         assert [to for _, to in cluster.links.cuts()] == [CLIENTS]
 
 
@@ -244,9 +239,9 @@ def test_a_server_that_loads_the_library_but_bypasses_it_gets_no_clock_fault(tmp
     with start_cluster(
         1, tmp_path / "a", [kind], program=("bash", "-c", '"$0" "$@"; :', etcd)
     ) as c:
-        assert "do not pass through" in kind.available(c)
+        assert "do not pass through" in kind.obstacle(c)
     with start_cluster(1, tmp_path / "with space", [kind]) as cluster:
-        assert kind.available(cluster) == ""
+        assert kind.obstacle(cluster) == ""
 
 
 @ON_LINUX
@@ -263,13 +258,13 @@ def test_a_start_that_computes_gets_more_time_than_one_that_hangs(tmp_path):
 
 
 def test_runs_repeat_with_further_seeds_until_one_fails(tmp_path, monkeypatch):
-    class CrashesLater(Pause):
-        def end(self, done):
-            super().end(done)
-            if "seed-8" in self.cluster.directory.parts:
-                self.cluster.kill(0)
+    def pause(scene):
+        yield (injection := scene.cluster.pause(0))
+        injection.heal()
+        if "seed-8" in scene.cluster.directory.parts:
+            scene.cluster.kill(0)
 
-    monkeypatch.setitem(FAULTS, "pause", CrashesLater)
+    lend(monkeypatch, pause)
     options = "--seed=7 --size=1 --workloads=set --rate=200 --faults=pause,resets --every-fault"
     times = "--seconds=0.1 --fault-seconds=0.1 --until-failure=3"
     code, output = chaos_here(tmp_path, *options.split(), *times.split())
@@ -289,15 +284,14 @@ def test_a_promotion_that_a_restart_undoes_is_found(tmp_path):
 
 
 def test_a_vote_that_a_restart_undoes_is_found(tmp_path, monkeypatch):
-    class KillsWhoVoted(KillOne):
+    def kill_who_voted(scene):
         """A follower has no vote to forget if the leader was elected before it was asked."""
+        pages = {n: http_get(scene.cluster, n, "/debug/vars", DEADLINE_S) for n in scene.up()}
+        votes = {n: json.loads(page)["raft.status"]["vote"] for n, page in pages.items()}
+        scene.victim = next(n for n in scene.cluster.followers() if votes[n] != "0")
+        yield from basic.kill.script(scene)
 
-        def victims(self):
-            pages = {n: http_get(self.cluster, n, "/debug/vars", DEADLINE_S) for n in self.up()}
-            votes = {n: json.loads(page)["raft.status"]["vote"] for n, page in pages.items()}
-            return [next(n for n in self.cluster.followers() if votes[n] != "0")]
-
-    monkeypatch.setitem(FAULTS, "kill", KillsWhoVoted)
+    lend(monkeypatch, kill_who_voted, name="kill", ends_members=True)
     broken = program("term-not-persisted")
     plan = Plan(1, ("set",), ("kill", "resets"), fault_s=0.1, pause_s=4, in_order=True)
     flags = ("--election-timeout=3000",)  # the next election would replace the vote
@@ -310,35 +304,29 @@ def test_a_partial_partition_of_three_members_cuts_a_link_of_the_leader(name, tm
     with Cluster(3, tmp_path) as cluster:
         cluster.start()
         for seed in range(10):
-            leader, fault = cluster.leader(), FAULTS[name](cluster, Random(seed))
-            done = fault.begin()
+            leader, fault = cluster.leader(), begun(name, cluster, seed)
             assert [leader in pair for pair in cluster.links.cuts()] == [True, True]
-            fault.end(done)
+            fault.end()
 
 
 def test_a_required_family_that_had_no_effect_comes_again(tmp_path, monkeypatch):
     hits = iter([0, 1])
 
-    class MissesOnce(Fault):
-        name = "pause"
+    def pause(scene):
+        yield scene.counted(next(hits))
 
-        def begin(self):
-            return Done([], effect=next(hits))
-
-    monkeypatch.setitem(FAULTS, "pause", MissesOnce)
+    lend(monkeypatch, pause)
     plan = Plan(1, ("set",), ("pause",), size=1, seconds=0, fault_s=0, pause_s=0)
     result = run(replace(plan, required=("pause",), directory=tmp_path))
     assert effects(result) == [("pause", False), ("pause", True)]
 
 
 def test_after_an_outage_a_run_is_not_extended_for_its_required_faults(tmp_path, monkeypatch):
-    class NeverResumes(Fault):
-        def begin(self):
-            return Done(self.cluster.pause("follower").targets, effect=1)
+    def never_resumes(scene):
+        scene.target(*scene.cluster.resolve(*scene.cluster.pause("follower").targets))
+        yield scene.counted(1)
 
-    names = ("first", "second")
-    for name in names:
-        monkeypatch.setitem(FAULTS, name, type(name, (NeverResumes,), {"name": name}))
+    names = tuple(lend(monkeypatch, never_resumes, name=name) for name in ("first", "second"))
     monkeypatch.setattr("kvstore.nemesis.driver.RECOVERY_S", 2.0)
     plan = Plan(1, ("set",), names, seconds=0, fault_s=0, pause_s=0, flags=QUICK, required=names)
     result = run(replace(plan, directory=tmp_path))
@@ -346,27 +334,22 @@ def test_after_an_outage_a_run_is_not_extended_for_its_required_faults(tmp_path,
     assert len(effects(result)) == 1
 
 
-def own_fault(monkeypatch, name, effect):
+def own_fault(monkeypatch, name, effect, **facts):
     """Put a fault that does nothing in the place of one of the catalogue."""
 
-    class Own(Fault):
-        def begin(self):
-            return Done([], effect=effect)
+    def nothing(scene):
+        yield scene.counted(effect)
 
-        def end(self, done):
-            pass
-
-    Own.name = name
-    monkeypatch.setitem(FAULTS, name, Own)
-    return name
+    return lend(monkeypatch, nothing, name=name, **facts)
 
 
 def test_a_default_run_repeats_races_injects_dealt_faults_and_names_those_that_missed(
     tmp_path, monkeypatch
 ):
     race = own_fault(monkeypatch, "kill-in-compact", effect=1)
-    faults = race, own_fault(monkeypatch, "torn-log", 1), own_fault(monkeypatch, "kill", 0)
-    FAULTS["kill"].may_miss = True  # like slow-disk, which may still hit at another try
+    # Like slow-disk, it may still hit at another try.
+    misses = own_fault(monkeypatch, "kill", 0, may_miss=True)
+    faults = race, own_fault(monkeypatch, "torn-log", 1), misses
     times = {"seconds": 0, "fault_s": 0, "pause_s": 0}
     plan = Plan(1, (), faults, size=1, required=(race,), directory=tmp_path, **times)
     result = run(replace(plan, owes_work=True))

@@ -6,12 +6,13 @@ from random import Random
 import pytest
 
 from jepsen.cli.arguments import parse
-from jepsen.generator import dealt, possible, rounds
+from jepsen.generator import HARM_A_DISK, IN_EVERY_RUN, dealt, possible, rounds
 from kvstore.nemesis import tuning
-from kvstore.nemesis.faults import FAULTS, HARM_A_DISK, IN_EVERY_RUN, Fault
-from kvstore.nemesis.faults.base import Resource
+from kvstore.nemesis.catalogue import FAULTS, SERVER_MIX
+from kvstore.nemesis.kind import Resource
+from tests.harness.faults import as_fault
 
-KINDS = list(FAULTS.values())
+KINDS = [FAULTS[name] for name in SERVER_MIX]
 
 
 def drawn(seed, kinds=KINDS, count=None, overlap=True):
@@ -30,7 +31,7 @@ def test_any_choice_of_faults_comes_whole_and_overlapping_ones_share_no_resource
         assert schedule == drawn(seed, kinds)
         assert names(schedule) == names([kinds])
         for chosen in schedule:
-            assert not any(a._resources & b._resources for a, b in combinations(chosen, 2))
+            assert not any(a.holds & b.holds for a, b in combinations(chosen, 2))
 
 
 def test_the_required_faults_come_first():
@@ -40,11 +41,11 @@ def test_the_required_faults_come_first():
 
 def test_membership_changes_overlap_with_faults_of_links():
     changes = [c for seed in range(20) for c in drawn(seed) if FAULTS["replace-member"] in c]
-    assert any(kind._resources is Resource.PEER_LINKS for chosen in changes for kind in chosen)
+    assert any(kind.holds is Resource.PEER_LINKS for chosen in changes for kind in chosen)
 
 
 def test_a_callers_own_fault_comes_alone_and_so_do_all_without_overlap():
-    own = type("Own", (Fault,), {"name": "own"})
+    own = as_fault(lambda scene: iter(()), name="own")
     for seed in range(20):
         assert {len(chosen) for chosen in drawn(seed, [own, *KINDS]) if own in chosen} == {1}
         assert {len(chosen) for chosen in drawn(seed, overlap=False)} == {1}
@@ -57,7 +58,7 @@ def test_a_callers_own_fault_comes_alone_and_so_do_all_without_overlap():
         (["--seconds=5"], ()),
         (["--seconds=90"], IN_EVERY_RUN),
         (["--seconds=10m"], IN_EVERY_RUN),
-        (["--every-fault"], FAULTS),
+        (["--every-fault"], SERVER_MIX),
         (["--every-fault", "--faults=kill,pause"], ("kill", "pause")),
     ],
 )

@@ -8,10 +8,10 @@ import sys
 import threading
 import time
 from pathlib import Path
-from random import Random
 
 import pytest
 
+from jepsen.rounds.final_checks import recovery
 from jepsen.rounds.recorder import Recorder
 from jepsen.rounds.throttle import Throttle
 from jepsen.runner import Plan, Result, run
@@ -20,12 +20,15 @@ from kvstore.cluster.members import membership
 from kvstore.cluster.recording.records import Fault, Validity
 from kvstore.nemesis import driver
 from kvstore.nemesis.driver import Nemesis, Timed
-from kvstore.nemesis.faults import FAULTS, Done, changes, fair_time, members, processes
-from kvstore.nemesis.faults.base import ChangeStuck
+from kvstore.nemesis.faults import changes, fair_time, members, processes
+from kvstore.nemesis.faults.changes import ChangeStuck
 from kvstore.nemesis.progress import LinesOnly
+from kvstore.nemesis.real_scene import Anomaly
+from kvstore.nemesis.scene import Wait
 from kvstore.system import process_table, procfs
 from kvstore.testing import Cluster, NotInTime, wait_until
 from tests.harness.chaos import chaos_here
+from tests.harness.faults import as_fault, begun, lend, prepared
 
 pytestmark = pytest.mark.medium
 
@@ -52,6 +55,12 @@ def run_in_order(directory: Path, size: int, *faults: str) -> Result:
 def verdict_on_faults(result: Result) -> Verdict:
     (verdict,) = (each for each in result.verdicts if each.checker == "faults")
     return verdict
+
+
+def hang(scene):
+    """Freeze a member for good."""
+    scene.cluster.pause(scene.pick())
+    yield scene.counted(1)
 
 
 def nemesis_of(cluster: Cluster) -> Nemesis:
@@ -91,7 +100,7 @@ def test_a_change_that_fails_while_a_member_is_down_is_not_called_stuck(
     monkeypatch.setattr(membership, "add", never_completes)
     monkeypatch.setattr(membership, "CHANGE_S", 0.0)
     with Cluster(1, tmp_path, links=False) as cluster, pytest.raises(NotInTime) as raised:
-        members.AddMember(cluster, Random(1)).begin()
+        begun("add-member", cluster)
     assert raised.type is NotInTime
 
 
@@ -161,29 +170,26 @@ def test_a_change_is_not_stuck_while_another_fault_is_in_force(
 ) -> None:
     waited_long = threading.Event()
 
-    class Obstacle(processes.Pause):
-        def begin(self) -> Done:
-            return Done([], effect=1)
+    def obstacle(scene):
+        yield scene.counted(1)
+        waited_long.wait(DEADLINE_S)
 
-        def end(self, done: Done) -> None:
-            waited_long.wait(DEADLINE_S)
+    def change(scene):
+        yield scene.counted(1)
+        completes_at = time.monotonic() + 5 * membership.CHANGE_S
 
-    class Change(Obstacle):
-        def end(self, done: Done) -> None:
-            completes_at = time.monotonic() + 5 * membership.CHANGE_S
+        def step(timeout_s: float) -> None:
+            wait_until(lambda: time.monotonic() > completes_at, timeout_s, "it completes")
 
-            def step(timeout_s: float) -> None:
-                wait_until(lambda: time.monotonic() > completes_at, timeout_s, "it completes")
-
-            try:
-                changes.complete(self.cluster, step)
-            finally:
-                waited_long.set()
+        try:
+            changes.complete(scene.cluster, step)
+        finally:
+            waited_long.set()
 
     with Cluster(1, tmp_path, links=False) as cluster:
         cluster.start()
         injector = nemesis_of(cluster)
-        faults = [Timed(kind(cluster, Random(1)), 0.0) for kind in (Obstacle, Change)]
+        faults = [Timed(prepared(as_fault(each), cluster), 0.0) for each in (obstacle, change)]
         asyncio.run(injector.inject_together(faults))
     assert not injector.errors
 
@@ -191,22 +197,21 @@ def test_a_change_is_not_stuck_while_another_fault_is_in_force(
 def test_after_a_stuck_change_the_members_get_the_whole_time_to_recover(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    class Stuck(processes.Pause):
-        def begin(self) -> Done:
-            self.cluster.kill(0)
-            self.cluster.start(0, wait=False)
-            raise ChangeStuck("the change never completes")
+    def stuck(scene):
+        scene.cluster.kill(0)
+        scene.cluster.start(0, wait=False)
+        yield Wait(0)
+        raise ChangeStuck("the change never completes")
 
-    async def get_stuck(cluster: Cluster) -> list[Verdict]:
+    async def get_stuck(cluster: Cluster) -> list[Anomaly]:
         injector = nemesis_of(cluster)
-        await injector.inject(Stuck(cluster, Random(1)), 0.0)
+        await injector.inject(prepared(as_fault(stuck), cluster), 0.0)
         return await injector.recover()
 
     monkeypatch.setattr(driver, "REPAIR_S", 0.0)
     with Cluster(1, tmp_path, links=False) as cluster:
         cluster.start()
-        (verdict,) = asyncio.run(get_stuck(cluster))
-    assert verdict.validity is Validity.VALID
+        assert asyncio.run(get_stuck(cluster)) == []
 
 
 def test_a_fault_that_finds_no_leader_only_misses(
@@ -217,7 +222,7 @@ def test_a_fault_that_finds_no_leader_only_misses(
         cluster.start()
         monkeypatch.setattr(cluster, "leader", lambda timeout_s: never_completes())
         injector = nemesis_of(cluster)
-        asyncio.run(injector.inject(processes.KillLeader(cluster, Random(1)), 0.0))
+        asyncio.run(injector.inject(prepared("kill-leader", cluster), 0.0))
     assert list(injector.errors) == ["kill-leader"]
     assert not injector.unfinished
 
@@ -225,21 +230,20 @@ def test_a_fault_that_finds_no_leader_only_misses(
 def test_an_outage_after_a_fault_is_invalid_even_if_a_later_fault_mends_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def hang_and_mend(cluster: Cluster) -> list[Verdict]:
+    async def hang_and_mend(cluster: Cluster) -> list[Anomaly]:
         injector = nemesis_of(cluster)
         with monkeypatch.context() as patch:
-            patch.setattr(processes.Pause, "end", lambda self, done: None)
             patch.setattr(driver, "RECOVERY_S", 0.0)
-            await injector.inject(processes.Pause(cluster, Random(1)), 0.0)
-        await injector.inject(processes.KillAll(cluster, Random(1)), 0.0)
+            await injector.inject(prepared(as_fault(hang), cluster), 0.0)
+        await injector.inject(prepared("kill-all", cluster), 0.0)
         return await injector.recover()
 
     with Cluster(1, tmp_path, links=False) as cluster:
         cluster.start()
-        (verdict,) = asyncio.run(hang_and_mend(cluster))
+        verdict = recovery(asyncio.run(hang_and_mend(cluster)))
     assert verdict.validity is Validity.INVALID
     (finding,) = verdict.findings
-    assert finding.text.startswith("after pause, m0 did not serve within ")
+    assert finding.text.startswith("after hang, m0 did not serve within ")
 
 
 def test_a_program_that_fails_after_an_outage_is_not_blamed(
@@ -247,13 +251,11 @@ def test_a_program_that_fails_after_an_outage_is_not_blamed(
 ) -> None:
     first_fault, second_fault = tmp_path / "first-fault", tmp_path / "second-fault"
 
-    class Hang(processes.Pause):
-        name = "hang"
+    def hang_and_tell(scene):
+        yield from hang(scene)
+        (second_fault if first_fault.exists() else first_fault).touch()
 
-        def end(self, done: object) -> None:
-            (second_fault if first_fault.exists() else first_fault).touch()
-
-    monkeypatch.setitem(FAULTS, Hang.name, Hang)
+    lend(monkeypatch, hang_and_tell, name="hang")
     monkeypatch.setattr(driver, "RECOVERY_S", 0.0)
     script = 'etcdctl put a b; until [ -e "$0" ]; do sleep 0.05; done; exit 1'
     options = ("--size=1", "--faults=hang", "--fault-seconds=0.1", "--pause-seconds=0.1")
@@ -271,9 +273,9 @@ def test_a_member_that_ignores_sigterm_is_a_finding_and_is_killed(
         cluster.start(wait=False)
         member = cluster.members[0]
         wait_until(lambda: "ready" in member.log_tail(), DEADLINE_S, "it ignores SIGTERM")
-        done = processes.Terminate(cluster, Random(1)).begin()
+        fault = begun("terminate", cluster)
         assert not member.running
-    assert [finding.text for finding in done.findings] == ["m0 still ran 0.1 s after SIGTERM"]
+    assert [each.text for each in fault.scene.anomalies] == ["m0 still ran 0.1 s after SIGTERM"]
 
 
 def test_a_removed_member_that_never_ends_is_a_finding_and_is_killed(
@@ -289,8 +291,7 @@ def test_a_removed_member_that_never_ends_is_a_finding_and_is_killed(
     monkeypatch.setattr(membership, "unlist", unlist_and_hang)
     with Cluster(2, tmp_path, links=False) as cluster:
         cluster.start()
-        fault = members.AddMember(cluster, Random(1))
-        done = fault.begin()
-        fault.end(done)
+        fault = begun("add-member", cluster, has_program=True)
+        fault.end()
         assert not cluster.members[2].running
-    assert [finding.text for finding in done.findings] == ["m2 still ran 0.1 s after its removal"]
+    assert [each.text for each in fault.scene.anomalies] == ["m2 still ran 0.1 s after its removal"]

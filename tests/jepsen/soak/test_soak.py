@@ -11,7 +11,7 @@ import pytest
 from jepsen.soak.cli import soak
 from jepsen.soak.rounds import CUTS, MAX_CUTS, SIZES, Ended, Round, rounds, run_round
 from kvstore.cluster.processes.launch import wait_until
-from kvstore.nemesis.faults import FAULTS
+from kvstore.nemesis.catalogue import SERVER_MIX
 
 
 def round_(directory: Path, seed: int, program: str) -> Round:
@@ -79,7 +79,7 @@ def test_it_ends_when_time_is_up(tmp_path: Path) -> None:
 
 
 def test_rounds_alternate_sizes_mixes_and_kinds_and_never_a_seed(tmp_path: Path) -> None:
-    faults = tuple(FAULTS)
+    faults = tuple(SERVER_MIX)
     made = list(islice(rounds(5, faults, tmp_path, 60.0, power=True), 500))
     assert made == list(islice(rounds(5, faults, tmp_path, 60.0, power=True), 500))
     chaos = [result for result in made if result.kind == "chaos"]

@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from kvstore.nemesis.faults import PROGRAM_MIX
+from kvstore.nemesis.catalogue import PROGRAM_MIX
 from kvstore.testing.chaos import schedule
 from tests.harness.chaos import chaos_here, example
 

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.recording.calls import Call, Hit
 from kvstore.cluster.recording.records import Fault
 from kvstore.cluster.recording.run import Process, Reach, Recording
-from kvstore.nemesis.faults import FOR_CONTROLLERS
+from kvstore.nemesis.catalogue import FOR_CONTROLLERS
 from kvstore.nemesis.steps import Step
 from kvstore.testing.chaos.outcome import Outcome, judge
 from kvstore.testing.chaos.plan import Plan

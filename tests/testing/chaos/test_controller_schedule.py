@@ -2,8 +2,8 @@
 
 import pytest
 
-from kvstore.nemesis import lagging_caches
-from kvstore.nemesis.faults import FOR_CONTROLLERS, FOR_PROGRAMS, KUBERNETES_MIX
+from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS, KUBERNETES_MIX
+from kvstore.nemesis.faults import lagging_caches
 from kvstore.testing.chaos import schedule
 
 
@@ -30,7 +30,7 @@ def test_repeated_steps_close_only_where_they_end_like_a_run_on_kubernetes():
     names = ["fail", "compact-watch", "lose-answer", "fail"]
     assert schedule.closing_start(names, FOR_CONTROLLERS) == 2
     assert schedule.closing_start(names[:2], FOR_CONTROLLERS) == 2
-    assert schedule.closing_start(names[:2], FOR_PROGRAMS) == 2
+    assert schedule.closing_start(names[:2], FAULTS) == 2
 
 
 def test_written_resources_lag_first_and_the_seed_alone_orders_the_turns():

@@ -11,8 +11,7 @@ import sys
 import pytest
 
 from jepsen.cli import arguments
-from kvstore.nemesis.catalogue import CATALOGUE
-from kvstore.nemesis.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
+from kvstore.nemesis.catalogue import FAULTS, METHODS, PROGRAM_MIX, SERVER_MIX
 from kvstore.testing import wait_until
 from kvstore.testing.chaos import schedule, shrink
 from tests.harness.chaos import ENVIRONMENT, HANG_S, chaos, chaos_here, start
@@ -20,13 +19,13 @@ from tests.harness.etcdctl import distro_binary
 from tests.jepsen.small_runs import SERVICE, SMALL, leaked_processes, marked
 
 ONE_LONG_PAUSE = "--loop --pause-seconds=3 --fault-seconds=4"
-SHARED = [name for name in CATALOGUE if name in ALL_FAULTS]
-"""The faults that both chaos and ``kvstore fault`` have."""
+SHARED = [name for name in METHODS if not FAULTS[name].takes_long]
+"""The faults of ``kvstore fault`` that chaos injects with the default flags of members."""
 
 
-def test_the_catalogues_names_work_in_chaos_and_only_rollback_is_never_a_default():
-    assert set(CATALOGUE) - set(SHARED) == {"lag"}
-    assert set(SHARED) - {*PROGRAM_MIX, *FAULTS} == {"rollback"}
+def test_the_catalogues_names_work_in_chaos_and_only_two_are_never_a_default():
+    assert METHODS.keys() <= FAULTS.keys()
+    assert METHODS.keys() - {*PROGRAM_MIX, *SERVER_MIX} == {"rollback", "lag"}
 
 
 def test_a_seed_fixes_the_schedule_and_every_kind_comes_before_any_repeats():

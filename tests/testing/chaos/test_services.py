@@ -8,7 +8,7 @@ import pytest
 
 from jepsen.cli import arguments
 from kvstore.cluster.processes.launch import free_ports
-from kvstore.nemesis.faults import ALL_FAULTS
+from kvstore.nemesis.catalogue import FAULTS
 from kvstore.testing.chaos import ports, restarts
 from tests.harness.chaos import chaos_here
 from tests.harness.recordings import load
@@ -269,7 +269,7 @@ def test_the_help_opens_with_three_examples_and_lists_faults_only_on_request(cap
     assert "torn-log" not in text
     with pytest.raises(SystemExit, match="0"):
         arguments.parse(["--list-faults"])
-    assert set(re.findall(r"(?m)^  (\S+) ", capsys.readouterr().out)) == set(ALL_FAULTS)
+    assert set(re.findall(r"(?m)^  (\S+) ", capsys.readouterr().out)) == set(FAULTS)
 
 
 @pytest.mark.parametrize(

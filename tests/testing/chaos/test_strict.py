@@ -11,8 +11,7 @@ import pytest
 from jepsen.cli import arguments
 from kvstore.cli.chaos.program_command import _steps_option
 from kvstore.cluster.recording.records import Fault
-from kvstore.nemesis.catalogue import KINDS
-from kvstore.nemesis.faults import PROGRAM_MIX
+from kvstore.nemesis.catalogue import PROGRAM_MIX, SIMULATED
 from kvstore.nemesis.steps import Step
 from kvstore.testing.chaos import schedule, shrink
 from kvstore.testing.checks.verdict import judge
@@ -277,7 +276,7 @@ def test_every_default_run_begins_with_the_faults_that_find_most(words):
     assert set(options.owed) == set(schedule.FIRST) >= {"kill"}
     for seed in range(20):
         steps = schedule.steps(seed, options.faults, 2, 1, first=options.first)
-        others = (step.name for step in steps if not KINDS[step.name].aimed)
+        others = (step.name for step in steps if not SIMULATED[step.name].aimed)
         assert tuple(islice(others, len(schedule.FIRST))) == schedule.FIRST
 
 
@@ -364,4 +363,4 @@ def test_wrong_options_are_explained(words, said, capsys):
 
 
 def test_every_fact_that_names_a_kind_names_one_that_exists():
-    assert {kind.after for kind in KINDS.values()} - {""} <= set(KINDS)
+    assert {kind.after for kind in SIMULATED.values()} - {""} <= set(SIMULATED)

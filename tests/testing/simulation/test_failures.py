@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.client import AsyncClient, ClientError, Compacted
-from kvstore.nemesis.catalogue import KINDS
+from kvstore.nemesis.catalogue import SIMULATED
 from kvstore.nemesis.steps import Step
 from kvstore.testing import FaultMissed, simulate
 from kvstore.testing.simulation import watchdog
@@ -105,7 +105,7 @@ def test_a_replay_says_when_it_is_not_the_recorded_run(monkeypatch):
     assert failure(body)[1].startswith("KVSTORE_REPLAY: expected a seed")
 
 
-@pytest.mark.parametrize("name", KINDS)
+@pytest.mark.parametrize("name", SIMULATED)
 def test_a_replay_can_name_every_fault(name):
     plan = Plan(1, frozenset({Step(3, name)}))
     assert Plan.parse(f"{plan}:9c1e44a0") == (plan, "9c1e44a0")

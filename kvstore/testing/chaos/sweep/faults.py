@@ -13,7 +13,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.recording.records import NS_PER_S, Fault
-from kvstore.nemesis.kubernetes_kinds import past_lease_s
+from kvstore.nemesis.faults.controllers import past_lease_s
 from kvstore.nemesis.steps import Step
 from kvstore.testing.chaos.plan import Plan
 from kvstore.testing.chaos.sweep.baseline import REFERENCES, Baseline

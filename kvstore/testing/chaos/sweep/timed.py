@@ -11,7 +11,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvstore.cluster.recording.records import Fault
-from kvstore.nemesis.kubernetes_kinds import past_lease_s
+from kvstore.nemesis.faults.controllers import past_lease_s
 from kvstore.testing.chaos.plan import Plan
 from kvstore.testing.chaos.sweep.cohort import Cohort
 from kvstore.testing.chaos.sweep.faults import Round

@@ -11,7 +11,7 @@ from urllib.parse import quote
 from kvstore.cluster.kubernetes import manifests
 from kvstore.cluster.kubernetes.api import ApiError, Object
 from kvstore.cluster.recording import requests
-from kvstore.nemesis.kubernetes_kinds import past_lease_s
+from kvstore.nemesis.faults.controllers import past_lease_s
 from kvstore.testing.chaos import samples
 from kvstore.testing.chaos.compare.state import Address, State
 from kvstore.testing.chaos.convergence import Convergence, last_change

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvstore.cluster.kubernetes.proxy import bodies
 from kvstore.cluster.kubernetes.proxy.writes import Attempt, WriteRule
-from kvstore.nemesis.failing_writes import FAILING_SHARE
+from kvstore.nemesis.faults.failing_writes import FAILING_SHARE
 from kvstore.testing.chaos.sweep.instances import (
     CRASH,
     ERROR,

@@ -14,10 +14,11 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cluster.faults.injection import FaultMissed, Injection
 from kvstore.cluster.proxies.rpcs.activity import LeasedKey, Need
-from kvstore.cluster.recording.run import Reach
-from kvstore.nemesis import cluster_kinds, failing_writes, lagging_caches, program_kinds
-from kvstore.nemesis.cluster_kinds import RATE, draw_seed, retrying
-from kvstore.nemesis.kind import Kind, Mix, Requires, Scene, Script, Wait, kind
+from kvstore.cluster.recording.run import APISERVER, Reach
+from kvstore.nemesis.faults import basic, failing_writes, lagging_caches, program
+from kvstore.nemesis.faults.basic import RATE, draw_seed, retrying
+from kvstore.nemesis.kind import Kind, Mix, Requires, kind
+from kvstore.nemesis.scene import Scene, Script, Wait
 from kvstore.system.clock import monotonic
 
 if TYPE_CHECKING:
@@ -92,12 +93,12 @@ def refuse_copy(scene: Scene) -> Script:
 
 
 def _pause_holder(scene: Scene) -> Script:
-    return program_kinds.freeze_holder(scene, past_lease_s)
+    return program.freeze_holder(scene, past_lease_s)
 
 
 # It runs only once per round, because each injection lasts a whole Lease duration.
 pause_holder = replace(
-    program_kinds.pause_holder,
+    program.pause_holder,
     meaning="Freeze the holder of a Lease at its next write, until another copy takes over.",
     script=_pause_holder,
     needs=Need.LEASE,
@@ -106,10 +107,10 @@ pause_holder = replace(
 
 
 def _kill_copy(scene: Scene) -> Script:
-    return program_kinds.kill_at_write(scene, lambda: scene.activity.idle_s() < IDLE_S)
+    return program.kill_at_write(scene, lambda: scene.activity.idle_s() < IDLE_S)
 
 
-kill_copy = replace(program_kinds.kill_copy, script=_kill_copy)
+kill_copy = replace(program.kill_copy, script=_kill_copy)
 
 
 @_on_requests(needs=Need.WRITE, aimed=True, closing=1)
@@ -177,12 +178,16 @@ def delay(scene: Scene) -> Script:
     yield _plane(scene).delay(delay_s, rate=RATE, seed=draw_seed(scene))
 
 
-def _rollback(scene: Scene) -> Script:
-    yield from cluster_kinds.roll_back(scene, _plane(scene).rollback)
+partition = replace(basic.partition, outlasts_leases=False)
 
 
-rollback = replace(cluster_kinds.rollback, script=_rollback)
-partition = replace(cluster_kinds.partition, outlasts_leases=False)
+@kind(Reach.CONNECTIONS, mixes=Mix.NONE)
+def restart_apiserver(scene: Scene) -> Script:
+    """Kill kube-apiserver, and start it again at the end of the fault."""
+    _plane(scene).kill_apiserver()
+    scene.targets.append(APISERVER)
+    yield scene.counted(1)
+    _plane(scene).start()
 
 
 def _on_etcd_calls(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
@@ -210,12 +215,12 @@ KINDS: Final = {
         *IN_FRONT,
         fail_write,
         kill_copy,
-        rollback,
         partition,
-        *map(_on_etcd_calls, (cluster_kinds.lose_answer, cluster_kinds.fail, cluster_kinds.delay)),
-        _on_etcd_calls(cluster_kinds.silence_watch, Reach.WATCHES),
-        _on_etcd_calls(cluster_kinds.compact_watch, Reach.WATCHES),
-        _on_etcd_calls(cluster_kinds.cut_watch, Reach.WATCHES),
+        restart_apiserver,
+        *map(_on_etcd_calls, (basic.lose_answer, basic.fail, basic.delay)),
+        _on_etcd_calls(basic.silence_watch, Reach.WATCHES),
+        _on_etcd_calls(basic.compact_watch, Reach.WATCHES),
+        _on_etcd_calls(basic.cut_watch, Reach.WATCHES),
     )
 }
 """The kinds that override or extend the catalogue for clients of Kubernetes."""

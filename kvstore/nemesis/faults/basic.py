@@ -1,16 +1,17 @@
-"""The kinds of faults on members, links, calls and the store, and how their arguments are drawn."""
+"""The faults that are methods of every cluster, and how their arguments are drawn."""
 
 import contextlib
 from collections.abc import Callable, Generator
 from functools import partial
-from typing import Any, Final
+from typing import Final
 
 from kvstore.cluster.base import falling_behind
 from kvstore.cluster.cluster import Cluster
-from kvstore.cluster.faults.injection import FaultMissed, Injection
+from kvstore.cluster.faults.injection import FaultMissed
 from kvstore.cluster.proxies.rpcs.activity import Need
 from kvstore.cluster.recording.run import Reach
-from kvstore.nemesis.kind import Mix, Requires, Scene, Script, Wait, kind
+from kvstore.nemesis.kind import Mix, Requires, Resource, kind
+from kvstore.nemesis.scene import Scene, Script, Wait
 
 RATE: Final = 0.5
 """Share of the calls that a fault hits. The other calls let the program make progress."""
@@ -23,21 +24,6 @@ RECONNECT_S: Final = 3.0
 """How long to wait for a client to reopen its watch."""
 _EVERY_MIX: Final = Mix.PROGRAM | Mix.SIMULATION | Mix.KUBERNETES
 _on_calls = partial(kind, Reach.CALLS, requires=Requires.PROXY)
-
-
-def _choose_member(scene: Scene) -> int:
-    """Choose the leader, or the member that the program uses, or else a follower."""
-    cluster = scene.cluster
-    role = scene.random.choice(["leader", "follower"])
-    leader = cluster.leader_now()
-    if not (active := [n for n in cluster.numbers if cluster.members[n].active]):
-        raise FaultMissed("no member runs")
-    used = [n for n in active if cluster.members[n].name == scene.activity.member]
-    others = used or [n for n in active if n != leader] or active
-    hits_leader = role == "leader" and not scene.is_idle
-    number = leader if hits_leader and leader is not None else others[0]
-    scene.targets.append(cluster.members[number].name)
-    return number
 
 
 def retrying[T](inject: Callable[[], T]) -> Generator[Wait, None, T]:
@@ -57,16 +43,30 @@ def draw_seed(scene: Scene) -> int:
     return scene.random.getrandbits(16)
 
 
-@kind(Reach.MEMBERS, method=Cluster.kill, ends_members=True)
+@kind(
+    Reach.MEMBERS,
+    method=Cluster.kill,
+    mixes=Mix.PROGRAM | Mix.SIMULATION | Mix.SERVER,
+    holds=Resource.PROCESSES,
+    ends_members=True,
+)
 def kill(scene: Scene) -> Script:
     """Kill the leader or a follower, then start it."""
-    yield scene.cluster.kill(_choose_member(scene))
+    victim = scene.pick_member()
+    yield scene.cluster.kill(victim)
+    scene.start_ended(victim)
 
 
-@kind(Reach.MEMBERS, method=Cluster.pause, mixes=_EVERY_MIX, idle_without=Need.CALL)
+@kind(
+    Reach.MEMBERS,
+    method=Cluster.pause,
+    mixes=_EVERY_MIX | Mix.SERVER,
+    holds=Resource.PROCESSES,
+    idle_without=Need.CALL,
+)
 def pause(scene: Scene) -> Script:
-    """Freeze the leader or a follower."""
-    yield scene.cluster.pause(_choose_member(scene))
+    """Freeze the leader or a follower. A test of the server freezes a minority of the members."""
+    yield scene.together([scene.cluster.pause(victim) for victim in scene.pick_minority()])
 
 
 @kind(
@@ -79,7 +79,7 @@ def pause(scene: Scene) -> Script:
 )
 def restart(scene: Scene) -> Script:
     """Restart the leader or a follower."""
-    yield scene.cluster.restart(_choose_member(scene))
+    yield scene.cluster.restart(scene.pick_member())
 
 
 @kind(
@@ -87,21 +87,27 @@ def restart(scene: Scene) -> Script:
     method=Cluster.partition,
     mixes=_EVERY_MIX,
     requires=Requires.LINKS,
+    min_members=2,
     outlasts_leases=True,
     repairs=True,
 )
 def partition(scene: Scene) -> Script:
     """Cut the leader or a follower off from the other members."""
-    yield scene.cluster.partition([_choose_member(scene)])
+    yield scene.cluster.partition([scene.pick_member()])
 
 
 @kind(
-    Reach.MEMBERS, method=Cluster.cut, requires=Requires.LINKS, idle_without=Need.CALL, weight=0.5
+    Reach.MEMBERS,
+    method=Cluster.cut,
+    requires=Requires.LINKS,
+    min_members=2,
+    idle_without=Need.CALL,
+    weight=0.5,
 )
 def cut(scene: Scene) -> Script:
     """Cut the link between the leader and a follower, in one direction only."""
     cluster = scene.cluster
-    member = _choose_member(scene)
+    member = scene.pick_member()
     others = [number for number in cluster.numbers if number != member]
     other = leader if (leader := cluster.leader_now()) in others else scene.random.choice(others)
     assert other is not None
@@ -112,13 +118,14 @@ def cut(scene: Scene) -> Script:
     Reach.MEMBERS,
     method=Cluster.slow,
     mixes=_EVERY_MIX,
-    requires=Requires.DELAYS,
+    requires=Requires.LINKS | Requires.DELAYS,
+    min_members=2,
     idle_without=Need.CALL,
     weight=0.5,
 )
 def slow(scene: Scene) -> Script:
     """Delay the peer traffic of the leader or a follower by 0.1 to 0.2 s."""
-    yield scene.cluster.slow(_choose_member(scene), LINK_DELAY_S, LINK_DELAY_S)
+    yield scene.cluster.slow(scene.pick_member(), LINK_DELAY_S, LINK_DELAY_S)
 
 
 @_on_calls(method=Cluster.lose_answer, mixes=_EVERY_MIX, needs=Need.WRITE, weight=3)
@@ -241,16 +248,10 @@ def nospace(scene: Scene) -> Script:
 )
 def rollback(scene: Scene) -> Script:
     """Take a snapshot, and restore it at the end of the fault. Writes in between are lost."""
-    return roll_back(scene, scene.cluster.rollback)
-
-
-def roll_back(scene: Scene, restore: Callable[[Any], Injection]) -> Script:
-    """The script of rollback, with `restore` as the function that restores the snapshot."""
     cluster = scene.cluster
-    hits = 0
-    snapshot = cluster.snapshot()
+    snapshot = scene.take_snapshot()
     if any(fault.name == "nospace" for fault in cluster.faults):
         raise FaultMissed("the snapshot would bring back an alarm that nothing disarms")
-    scene.targets += [cluster.members[number].name for number in cluster.numbers]
-    yield Injection("rollback", scene.targets, "", "member", lambda: hits, None, None)
-    hits = restore(snapshot).hits
+    scene.target(*cluster.numbers)
+    yield (injection := scene.counted())
+    injection.count = scene.restore(snapshot).hits

@@ -12,8 +12,9 @@ from kvstore.cluster.base import call_proxy
 from kvstore.cluster.faults.injection import Injection
 from kvstore.cluster.proxies.rpcs.activity import Need
 from kvstore.cluster.proxies.rpcs.refusal import RECOVERING, Refusal
-from kvstore.nemesis import cluster_kinds
-from kvstore.nemesis.kind import Kind, Mix, Requires, Scene, Script, Wait
+from kvstore.nemesis.faults import basic
+from kvstore.nemesis.kind import Kind, Mix, Requires
+from kvstore.nemesis.scene import Scene, Script, Wait
 
 NOTICE_S: Final = 4.0
 """Longest wait for a program to begin its recovery. Many sleep for a second or two first."""
@@ -83,11 +84,11 @@ def _run_and_heal(script: Script) -> Script:
         injection.heal()
 
 
-fail_reload = _with_failing_recovery(cluster_kinds.compact_watch, "Watch", name="fail-reload")
+fail_reload = _with_failing_recovery(basic.compact_watch, "Watch", name="fail-reload")
 # Only a stopping member refuses new watches, so they are refused after a cut but not a compaction.
 after_cut = _with_failing_recovery(
-    cluster_kinds.cut_watch, "Watch", refused=RECOVERING | {"Watch"}, error="stopped"
+    basic.cut_watch, "Watch", refused=RECOVERING | {"Watch"}, error="stopped"
 )
-after_expiry = _with_failing_recovery(cluster_kinds.expire_lease, "LeaseGrant")
-after_logout = _with_failing_recovery(cluster_kinds.expire_tokens, "Authenticate")
-after_release = _with_failing_recovery(cluster_kinds.fail_release, "")
+after_expiry = _with_failing_recovery(basic.expire_lease, "LeaseGrant")
+after_logout = _with_failing_recovery(basic.expire_tokens, "Authenticate")
+after_release = _with_failing_recovery(basic.fail_release, "")

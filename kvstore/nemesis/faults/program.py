@@ -13,7 +13,8 @@ from kvstore.cluster.proxies.rpcs import aims
 from kvstore.cluster.proxies.rpcs.activity import MAX_START_S, LeasedKey, Need, Write
 from kvstore.cluster.proxies.rpcs.interceptor import Interception, Interceptor
 from kvstore.cluster.recording.run import Reach
-from kvstore.nemesis.kind import Copy, Mix, Requires, Scene, Script, Wait, kind
+from kvstore.nemesis.kind import Mix, Requires, kind
+from kvstore.nemesis.scene import Copy, Scene, Script, Wait
 from kvstore.text.words import quoted
 
 AIM_S: Final = 2.0

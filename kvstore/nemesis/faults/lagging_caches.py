@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING, Final
 from kvstore.cluster.faults.injection import FaultMissed
 from kvstore.cluster.kubernetes.proxy.ports import RequestProxy
 from kvstore.cluster.kubernetes.proxy.watches import OpenWatch
-from kvstore.nemesis.cluster_kinds import draw_seed, retrying
-from kvstore.nemesis.kind import Scene, Script, Wait
+from kvstore.nemesis.faults.basic import draw_seed, retrying
+from kvstore.nemesis.scene import Scene, Script, Wait
 from kvstore.system.clock import monotonic
 
 if TYPE_CHECKING:
