@@ -70,7 +70,7 @@ help:
 	@echo "Generate:"
 	@echo "  make docs          all generated pages in docs/reference and jepsen/results"
 	@echo "  make site          the manual as a web site with search, in build/site/html"
-	@echo "  make conformance   only docs/reference/conformance.md"
+	@echo "  make conformance   only docs/internals/conformance.md"
 	@echo "  make scenarios     only the table of scenarios"
 	@echo "  make proto         kvstore/pb from proto/"
 	@echo "  make constraints   tests/constraints.txt, with the newest versions that pyproject.toml allows"

@@ -1,4 +1,4 @@
-"""Makes docs/reference/conformance.md: how etcd behaves, and which test shows it here.
+"""Makes docs/internals/conformance.md: how etcd behaves, and which test shows it here.
 
 A test shows an item by naming it in its docstring (``"MNT-13, 15: ..."`` or ``"MNT-05..08"``); the
 sources are read for that, so no test has to run. ``items.tsv`` describes etcd, and ``notes.tsv``
@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).parents[2]
 TESTS = ROOT / "tests"
-DOCUMENT = ROOT / "docs" / "reference" / "conformance.md"
+DOCUMENT = ROOT / "docs" / "internals" / "conformance.md"
 
 _HEAD = """\
 # Conformance
@@ -26,7 +26,7 @@ items, {shown} list the tests that check them in kvstore. The others say why the
 
 An item's first paragraph describes etcd. kvstore behaves the same way, unless a paragraph that
 begins with **kvstore differs** follows. {differing} items have such a paragraph.
-[Compatibility](compatibility.md) lists all known differences on one page.
+[Compatibility](../reference/compatibility.md) lists all known differences on one page.
 
 An error is written as etcd's name for it, followed by its gRPC code: `EmptyKey` (InvalidArgument).
 The messages of the errors are in [`errors.py`](../../kvstore/api/errors.py).

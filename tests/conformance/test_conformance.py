@@ -31,6 +31,6 @@ def test_every_item_has_a_test_or_a_reason() -> None:
 
 
 def test_items_that_differ_from_etcd_are_those_that_the_compatibility_page_links_to() -> None:
-    page = report.DOCUMENT.with_name("compatibility.md").read_text()
-    linked = {anchor.upper() for anchor in re.findall(r"\(conformance\.md#([\w-]+)\)", page)}
+    page = (report.ROOT / "docs/reference/compatibility.md").read_text()
+    linked = {anchor.upper() for anchor in re.findall(r"/conformance\.md#([\w-]+)\)", page)}
     assert linked == report.differing()

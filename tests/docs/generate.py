@@ -1,20 +1,19 @@
 """`make docs`: writes every generated page."""
 
 from collections.abc import Callable, Mapping
-from pathlib import Path
 
 from tests.conformance import report as conformance
 from tests.docs import api, checks, commands, faults, flags, limits, metrics, results
+from tests.docs.pages import GENERATED_BELOW, ROOT
 
-ROOT = Path(__file__).parents[2]
 PAGES: Mapping[str, Callable[[], str]] = {
-    "docs/reference/client-api.md": api.render_client,
-    "docs/reference/fixtures-api.md": api.render_fixtures,
-    "docs/reference/simulation-api.md": api.render_simulation,
-    "docs/reference/chaos-options.md": commands.render_chaos,
+    "docs/reference/client.md": api.render_client,
+    "docs/reference/fixtures.md": api.render_fixtures,
+    "docs/reference/simulation.md": api.render_simulation,
+    "docs/reference/chaos.md": commands.render_chaos,
     "docs/reference/checks.md": checks.render,
     "docs/reference/commands.md": commands.render,
-    "docs/reference/conformance.md": conformance.render,
+    "docs/internals/conformance.md": conformance.render,
     "docs/reference/faults.md": faults.render,
     "docs/reference/flags.md": flags.render,
     "docs/reference/limits.md": limits.render,
@@ -22,6 +21,14 @@ PAGES: Mapping[str, Callable[[], str]] = {
     "jepsen/results/README.md": results.render,
 }
 
+
+def fresh(page: str) -> str:
+    """Return what a page should contain. If it has a written part, that part stays as it is."""
+    written, divider, _ = (ROOT / page).read_text().partition(GENERATED_BELOW)
+    generated = PAGES[page]()
+    return written + divider + generated if divider else generated
+
+
 if __name__ == "__main__":
-    for page, render in PAGES.items():
-        (ROOT / page).write_text(render())
+    for page in PAGES:
+        (ROOT / page).write_text(fresh(page))

@@ -14,6 +14,8 @@ DOCUMENTS = sorted(
     for pattern in ("*.md", "docs/**/*.md", "jepsen/**/*.md", "raft/*.md", "tests/**/*.md")
     for path in ROOT.glob(pattern)
 )
+GENERATED_BELOW = "\n---\n\n`make docs` generates the rest of this page from the code.\n\n"
+"""Divides a page into its written part and its generated part."""
 OMITTED = "…"
 VARYING = {
     r"/tmp/[\w-]+": r"\S.*?",  # a temporary folder may have a space

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from tests.docs import words
-from tests.docs.generate import PAGES
-from tests.docs.pages import DOCUMENTS, ROOT
+from tests.docs.generate import PAGES, fresh
+from tests.docs.pages import DOCUMENTS, GENERATED_BELOW, ROOT
 
 INDEX = ROOT / "docs/README.md"
 LINK = re.compile(r"\[([^\]]+)\]\(([^)\s]+)\)")
@@ -16,9 +16,9 @@ NAME = re.compile(r"^`(?:(\w+)\.)?(\w+)`$")
 """The text of a link that names a class or function of the file it leads to."""
 
 
-def anchors(path: Path) -> set[str]:
+def anchors(text: str) -> set[str]:
     """Names of the headings, as web pages of repositories spell them."""
-    headings = re.findall(r"^#+ (.*)$", path.read_text(), re.MULTILINE)
+    headings = re.findall(r"^#+ (.*)$", text, re.MULTILINE)
     plain = (re.sub(r"[^\w\- ]", "", heading.lower()) for heading in headings)
     return {heading.replace(" ", "-") for heading in plain}
 
@@ -31,7 +31,7 @@ def test_links_lead_somewhere(document: Path) -> None:
             continue
         place, _, anchor = target.partition("#")
         path = (document.parent / place).resolve() if place else document
-        if not path.exists() or (anchor and anchor not in anchors(path)):
+        if not path.exists() or (anchor and anchor not in anchors(path.read_text())):
             wrong.append(target)
         elif path.suffix == ".py" and not text.endswith(".py`") and (name := NAME.match(text)):
             source = path.read_text()
@@ -42,11 +42,21 @@ def test_links_lead_somewhere(document: Path) -> None:
 
 @pytest.mark.parametrize("page", PAGES)
 def test_generated_pages_are_up_to_date(page: str) -> None:
-    assert (ROOT / page).read_text() == PAGES[page](), "run `make docs`"
+    assert (ROOT / page).read_text() == fresh(page), "run `make docs`"
 
 
 def test_words_count_in_tables_but_not_in_code_blocks() -> None:
     assert words.count("# One\n\n```sh\nnot these\n```\n\n| two | `three` |\n|:--|:--|\n") == 3
+
+
+def test_words_count_only_in_the_written_part_of_a_page() -> None:
+    assert words.count(f"# One\n\ntwo\n{GENERATED_BELOW}## Not these\n") == 2
+
+
+@pytest.mark.parametrize("topic", ["chaos", "client", "commands", "fixtures", "simulation"])
+def test_a_written_heading_takes_no_anchor_from_a_generated_one(topic: str) -> None:
+    written, generated = (ROOT / f"docs/reference/{topic}.md").read_text().split(GENERATED_BELOW)
+    assert anchors(written) & anchors(generated) == set()
 
 
 def test_every_page_is_in_an_index() -> None:

@@ -185,4 +185,4 @@ def test_the_narrowed_command_finds_the_bug_in_etcds_elections_as_shown(terminal
 
 @pytest.mark.long
 def test_the_reference_shows_how_to_write_a_literal_placeholder(terminal):
-    terminal.follow(blocks("docs/reference/command-details.md", "Placeholders"))
+    terminal.follow(blocks("docs/reference/commands.md", "Placeholders"))
