@@ -23,8 +23,8 @@ DRAWN = r"^ +[\d.]+ s  .*\n|(?<=touched it: ).*|(?<=repeat: kvstore chaos ).*|\d
 
 @in_each_shell
 def test_the_readme_starts_a_cluster_that_survives_its_leader(terminal):
-    """tests/package/test_install_lines.py runs the line that installs."""
-    _, start, use, python, *_ = blocks("README.md")
+    """tests/package/test_install_lines.py starts it in a fresh clone."""
+    start, use, python, *_ = blocks("README.md")
     # During the election, etcdctl may log a retry.
     terminal.follow([start, use._replace(text=use.text.replace("\ngreeting", "\n…greeting"))])
     terminal.follow([python])

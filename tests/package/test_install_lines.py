@@ -1,6 +1,7 @@
 """The manual's lines that install kvstore work in a fresh clone, as pasted into zsh."""
 
 import os
+import re
 import sys
 from pathlib import Path
 
@@ -8,7 +9,7 @@ import pytest
 import yaml
 
 from tests.docs import shells
-from tests.docs.pages import blocks
+from tests.docs.pages import blocks, command
 from tests.package.environments import LIMIT_S, copy_source
 
 pytestmark = [pytest.mark.long, shells.needs_zsh]
@@ -22,14 +23,20 @@ def paste(script: str, folder: Path, *, programs: Path) -> str:
     return done.stdout
 
 
-def test_the_readmes_first_line_installs_kvstore_and_etcdctl_and_make_keeps_them(tmp_path):
+def test_the_readmes_two_commands_install_what_they_need(tmp_path):
     clone = copy_source(tmp_path / "kvstore")
-    install = blocks("README.md")[0].text
-    use = "kvstore version\nmake cluster ARGS=--help\netcdctl version"
-    printed = paste(install + use, clone, programs=Path(sys.base_prefix, "bin"))
+    first_screen, _, _ = (clone / "README.md").read_text().partition("\n## ")
+    cluster, test = re.findall(r"`(make [^`]+)`", first_screen)
+    activate = command("README.md", "activate").text
+    python = Path(sys.base_prefix, "bin")
+
+    start = f"{cluster} ARGS='--ephemeral --base-port 0 -- .venv/bin/kvstore put a b'"
+    printed = paste(f"{start}\n{activate}\nkvstore version", clone, programs=python)
+    assert "OK" in printed.splitlines()
     assert "kvstore Version" in printed
-    assert "usage: kvstore local" in printed
-    assert "etcdctl version: 3.5.1" in printed
+
+    printed = paste(f"{test} ARGS='-n 0 tests/raft/test_raft_readme.py'", clone, programs=python)
+    assert "1 passed" in printed
 
 
 def test_the_job_for_github_actions_names_the_wheel_that_the_page_builds(tmp_path):
