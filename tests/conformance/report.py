@@ -26,7 +26,7 @@ items, {shown} list the tests that check them in kvstore. The others say why the
 
 An item's first paragraph describes etcd. kvstore behaves the same way, unless a paragraph that
 begins with **kvstore differs** follows. {differing} items have such a paragraph.
-[Compatibility](../reference/compatibility.md) lists all known differences on one page.
+[Compatibility](../reference/compatibility.md) sums up the differences for users.
 
 An error is written as etcd's name for it, followed by its gRPC code: `EmptyKey` (InvalidArgument).
 The messages of the errors are in [`errors.py`](../../kvstore/api/errors.py).

@@ -1,4 +1,4 @@
-"""Renders the generated parts of the references of the Python client, the fixtures and `simulate`."""
+"""Renders the API parts of the references of the Python client, the fixtures and `simulate`."""
 
 import argparse
 from collections.abc import Iterator

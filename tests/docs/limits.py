@@ -270,12 +270,14 @@ takes memory back from the responses that have stood still longest. Nobody waits
 has stopped, not even on the same connection. [Performance](../performance.md#unread-streams) has
 the measured memory.
 
-**A gRPC watch** only gives up its copy of the events, and reads them from the store when its client
-reads on. If a compaction has removed them by then, the watch is cancelled as compacted. If the
-member had begun to send them, the whole stream fails with `required revision has been compacted`.
-Go's client and Node's etcd3 then resume all watches of the stream, and those that lie before the
-compaction are cancelled. jetcd reports the error. This can also hit a slow client,
-if stopped ones fill the limit before it has taken its next piece.
+**A gRPC watch** only gives up its copy of the events. The member reads them from the store again
+when the client reads on. If a compaction has removed them by then, the watch is cancelled as
+compacted.
+
+If the member had already begun to send those events, the whole stream fails with
+`required revision has been compacted`. Go's client and Node's etcd3 then resume the stream's
+watches, and lose only those that are behind the compaction. jetcd reports the error. A slow client
+can get this error too, if stopped clients fill the limit while it pauses.
 
 Node's etcd3 resumes from the revision in the last header. If that is the header of a created
 response, it skips all past events. So a member keeps the first response of each gRPC watch from the
@@ -288,15 +290,18 @@ whenever its client takes more, and a compaction can fail the stream within a pa
 The events of one revision count as at most {size(budget.MAX_CHARGE_BYTES)}, so a few very large
 revisions can exceed the limit.
 
-**Any other response** cannot be made again, so it is ended, and the log names a client. A response
-may always pause for {time(unread.STALL_S)}. Reading earns it more time: as long as it has been
-moving, or {time(1e6 / unread.SLOW_BYTES_PER_S)} for each megabyte after the first, whichever is
-longer. While the limit is exceeded, a client that pauses for longer is taken for a stopped one.
-That can also hit a slow client at the start of its response, because the member sees no progress
-while the client empties its own buffers.
+**Any other response** cannot be made again, so the member ends it, and names a client in its log.
+That happens only above the limit, and only if the client pauses for too long. The client may pause
+for {time(unread.STALL_S)}, plus the longer of these two times:
 
-A JSON stream may pause for any time. This allowance, and the one for megabytes, hold as long as the
-responses that they spare fit within the limit, and the JSON streams among them within half of it.
+- the time for which it has been reading the response;
+- {time(1e6 / unread.SLOW_BYTES_PER_S)} for each megabyte that it has read after the first.
+
+A slow client is most at risk at the start of a response, because the member sees no progress while
+the client empties its own buffers.
+
+A JSON stream may pause for any time. That exception and the time for megabytes have a bound: the
+responses that they spare must fit within the limit, and the JSON streams within half of it.
 """
 
 _SECTIONS = {

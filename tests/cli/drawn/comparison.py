@@ -1,5 +1,6 @@
 """Compares the exit code and standard output of both programs, in each state of the cluster.
 
+Each program has a cluster of its own, so the comparison ignores IDs, sizes and times.
 Each function for a state takes `Twins` that serve, and yields a `Result` for each line.
 """
 
