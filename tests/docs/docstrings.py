@@ -34,9 +34,10 @@ def anchor(name: str) -> str:
 
 def members(cls: type) -> dict[str, object]:
     """Return the public methods and properties that kvstore gives a class, in source order."""
+    bases = sorted(reversed(cls.__mro__), key=inspect.isabstract)  # an abstract base comes last
     return {
         name: getattr(cls, name)
-        for base in reversed(cls.__mro__)
+        for base in bases
         if base.__module__.startswith("kvstore.")
         for name, member in vars(base).items()
         if not name.startswith("_") and (callable(member) or isinstance(member, property))
