@@ -42,6 +42,12 @@ class EpisodeFault(NamedTuple):
     def name(self) -> str:
         return self.kind.name if self.kind else "no-fault"
 
+    @property
+    def min_members(self) -> int:
+        if self.victim_returns:  # the others must be a majority
+            return 3
+        return self.kind.min_members if self.kind else 1
+
 
 def _keep_the_survivor(session: Session) -> None:
     [kept] = map(session.id_of, session.cluster.numbers)
@@ -115,13 +121,7 @@ for leases only as the leader, and only a restart shows the contents of its file
 
 def possible(size: int) -> list[EpisodeFault]:
     """Return the faults that a cluster of this size survives."""
-    return [fault for fault in FAULTS if size >= _min_members(fault)]
-
-
-def _min_members(fault: EpisodeFault) -> int:
-    if fault.victim_returns:  # the others must be a majority
-        return 3
-    return fault.kind.min_members if fault.kind else 1
+    return [fault for fault in FAULTS if size >= fault.min_members]
 
 
 @contextlib.contextmanager

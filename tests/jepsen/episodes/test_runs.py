@@ -55,7 +55,9 @@ def test_an_episode_without_its_seed_is_a_usage_error(tmp_path):
 def test_the_episodes_of_one_pass_have_every_fault(seed):
     episodes = sum(kind.weight for kind in faults.FAULTS)
     assert {fault_of(seed, number + 1, 3) for number in range(episodes)} == {*faults.FAULTS}
-    assert not any(fault_of(seed, number + 1, 2).needs_three for number in range(episodes))
+    of_two = {fault_of(seed, number + 1, 2).name for number in range(episodes)}
+    survived = {"kill", "kill-all", "interrupt-start", "terminate", "move-leader", "rollback"}
+    assert of_two == {"no-fault", *survived}
 
 
 def test_every_kind_of_finding_of_an_episode_is_ranked():
