@@ -9,7 +9,15 @@ from typing import Final, NamedTuple
 from jepsen.episodes.outcomes import Unavailable, Violation
 from jepsen.episodes.scene import EpisodeScene
 from jepsen.episodes.session import Session
-from kvstore.nemesis.faults import basic, lagging, links, maintenance, members, processes, restarts
+from kvstore.nemesis.faults import (
+    basic,
+    lagging,
+    links,
+    maintenance,
+    members,
+    only_in_episodes,
+    processes,
+)
 from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.script_run import ScriptRun
 
@@ -80,7 +88,7 @@ FAULTS: Final = (
     KILL,
     EpisodeFault(processes.kill_all, 2, "SIGKILL of all members, and their start"),
     EpisodeFault(
-        restarts.interrupt_start,
+        only_in_episodes.interrupt_start,
         2,
         "SIGKILL of all members; {victim} starts alone and is stopped; all members start",
     ),
@@ -107,7 +115,7 @@ FAULTS: Final = (
         afterwards=Session.adopt_members,
     ),
     EpisodeFault(
-        restarts.force_new_cluster,
+        only_in_episodes.force_new_cluster,
         1,
         "all members stop, and {victim} forces a new cluster",
         on_leader=0.0,
@@ -115,8 +123,8 @@ FAULTS: Final = (
     ),
 )
 SEQUELS: Final = {NO_FAULT: 0.3, MOVE_LEADER: 0.45, KILL: 0.25}
-"""The faults that may hit the victim after the survey, with their probabilities. A member answers
-for leases only as the leader, and only a restart shows the contents of its files."""
+"""The faults that may hit the victim once all members were read, with their probabilities. A member
+answers for leases only as the leader, and only a restart shows the contents of its files."""
 
 
 def possible(size: int) -> list[EpisodeFault]:
@@ -132,36 +140,48 @@ def around_requests(
 
     Afterwards all members serve. Raises Unavailable, Violation, and what `Cluster` raises.
     """
-    if fault.kind is None:
-        yield
-        return
-    if why := fault.kind.lacks(session.cluster):
+    if fault.kind and (why := fault.kind.lacks(session.cluster)):
         raise Unavailable(why)
-    if not fault.victim_returns:
+    if fault.victim_returns:
+        with _in_force(fault, session, victim, random):
+            session.absent.add(victim)
+            session.after_fault()
+            yield
+            session.steps.append(fault.victim_returns)
+    else:
         yield
+        if fault.kind:
+            with _in_force(fault, session, victim, random):
+                pass
+
+
+@contextlib.contextmanager
+def _in_force(fault: EpisodeFault, session: Session, victim: int, random: Random) -> Iterator[None]:
+    """Begin a fault before the block, and end it afterwards."""
+    assert fault.kind is not None
     session.catch_up(victim)
     role = "the leader" if victim == session.leader() else "the follower"
-    line = len(session.steps)
     name = session.cluster.members[victim].name
     session.steps.append(fault.step.format(victim=f"{role} {name}"))
     if fault.kind.ends_members:
         # Often let members write their databases, so that a start reads more than the log.
         time.sleep(random.choice((0.0, lagging.COMMIT_S)))
     scene = EpisodeScene(session, victim, random)
-    with contextlib.closing(ScriptRun(fault.kind, scene)) as run:
-        try:
-            run.begin()
-            if fault.victim_returns:
-                session.absent.add(victim)
-                session.after_fault()
-                yield
-                line = len(session.steps)
-                session.steps.append(fault.victim_returns)
-            run.end()
-        finally:
-            if run.injection and run.injection.detail:
-                session.steps[line] = f"{session.steps[line]} ({run.injection.detail})"
-            if scene.anomalies:  # the first explains any error that has followed it
-                raise Violation(scene.anomalies[0].kind, scene.anomalies[0].text)
+    with contextlib.closing(ScriptRun(fault.kind, scene)) as run, _explained(session, run):
+        run.begin()
+        yield
+        run.end()
     session.absent.clear()
     fault.afterwards(session)
+
+
+@contextlib.contextmanager
+def _explained(session: Session, run: ScriptRun) -> Iterator[None]:
+    """Tell what a script has done and found, even if an error has followed."""
+    try:
+        yield
+    finally:
+        if run.injection and run.injection.detail:
+            session.steps.append(f"{run.kind.name}: {run.injection.detail}")
+        if anomalies := run.scene.anomalies:
+            raise Violation(anomalies[0].kind, anomalies[0].text)

@@ -192,8 +192,7 @@ class Session:
     def expect_running(self) -> None:
         """Raise MemberEnded if a member has crashed. A fault would start it again unnoticed."""
         for member in self.present:
-            if not self.cluster.members[member].running:
-                probes.serves(self.cluster, member)
+            probes.require_running(self.cluster.members[member])
 
     def call(
         self,

@@ -23,7 +23,9 @@ RECOVERY_S: Final = 60.0
 EXIT_S: Final = 60.0
 """Time in which a member must end after SIGTERM or its removal. A removed one may stay for 30 s."""
 CALL_S: Final = 20.0
+"""The timeout of an operator's request."""
 SERVED: Final = "it served"
+"""The result of `RealScene.serves_or_ends` for a member that serves."""
 type Pair = tuple[int, int]
 """A directed link: the numbers of its sender and its receiver."""
 
@@ -104,7 +106,7 @@ class RealScene(Scene):
             raise NoLeader(str(error)) from error
 
     def pick(self, candidates: list[int] | None = None) -> int:
-        """Make one of the candidates the target, by default any member that runs."""
+        """Target a drawn candidate, by default any member that runs. `victim` overrides that."""
         if self.victim is not None:
             return self.target(self.victim)[0]
         return self.target(self.random.choice(candidates or self.up()))[0]

@@ -34,7 +34,7 @@ def anchor(name: str) -> str:
 
 def members(cls: type) -> dict[str, object]:
     """Return the public methods and properties that kvstore gives a class, in source order."""
-    bases = sorted(reversed(cls.__mro__), key=inspect.isabstract)  # an abstract base comes last
+    bases = sorted(cls.__mro__[::-1], key=inspect.isabstract)  # an abstract base comes last
     return {
         name: getattr(cls, name)
         for base in bases

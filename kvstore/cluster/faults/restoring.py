@@ -38,8 +38,6 @@ def restore_member(
     """Restore a member's data into a new folder of `directory`. Raises ValueError."""
     member = cluster.members[number]
     peers = [cluster.members[i] for i in cluster.numbers]
-    flags = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
-    flags.add_argument("--initial-cluster-token", dest="token", default="etcd-cluster")
     command = [
         *_restore_command(member, member.program or cluster.program),
         str(snapshot),
@@ -49,7 +47,7 @@ def restore_member(
         f"--initial-advertise-peer-urls={member.peer_url}",
         f"--initial-cluster={','.join(f'{peer.name}={peer.peer_url}' for peer in peers)}",
         # The same token gives the same ids, so only the revisions tell clients what happened.
-        f"--initial-cluster-token={flags.parse_known_args(cluster.command(number))[0].token}",
+        f"--initial-cluster-token={_token(cluster.command(number))}",
     ]
     try:
         result = run_within(command, _RESTORE_S, child_environment())
@@ -60,12 +58,20 @@ def restore_member(
         raise ValueError(f"snapshot: cannot restore {snapshot}, so nothing changed: {reason}")
 
 
+def _token(command: Sequence[str]) -> str:
+    """Return the cluster token in a member's command line."""
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    parser.add_argument("--initial-cluster-token", dest="token", default="etcd-cluster")
+    return str(parser.parse_known_args(command)[0].token)
+
+
 def _restore_command(member: Member, program: Sequence[str]) -> Sequence[str]:
     """Return the command that restores a member's kind of directory, and keeps the revision."""
     from kvstore.server.snapshot.file import is_etcd_database  # it imports most of the server
 
     if not is_etcd_database(member.data_dir / "member" / "snap" / "db"):
-        return [*PROGRAM[:-1], "snapshot", "restore", "--bump-revision=0"]
+        kvstore = PROGRAM[:-1]  # without the word "server"
+        return [*kvstore, "snapshot", "restore", "--bump-revision=0"]
     beside = str(Path(shutil.which(program[0]) or program[0]).parent)
     for path in (beside, os.environ.get("PATH", "")):
         for name in ("etcdutl", "etcdctl"):  # 3.4 has no etcdutl

@@ -37,9 +37,9 @@ def kill_together(members: Sequence[Member]) -> None:
 
 
 def listens(cluster: ClusterView, number: int) -> bool:
+    """Return whether a member's client port is open. Raises MemberEnded."""
     member = cluster.members[number]
-    if not member.running:
-        return probes.serves(cluster, number)  # raises MemberEnded
+    probes.require_running(member)
     with socket.socket() as probe:
         probe.settimeout(_PROBE_S)
         return probe.connect_ex((member.place.host, member.place.client_port)) == 0
@@ -49,13 +49,12 @@ def require_silence(cluster: ClusterView, number: int, after: str) -> None:
     """Raise FaultMissed if a member still answers after a signal, which only its wrapper got."""
     member = cluster.members[number]
     call = Rpcs(cluster.channel(number))["Maintenance/Status"]
+    # A frozen member's call can only time out, so keep it short. A dead member's fails at once.
+    timeout_s = _PROBE_S if member.running else probes.PROBE_TIMEOUT_S
     deadline = monotonic() + _SIGNAL_S
     while monotonic() < deadline:
         try:
-            call(
-                rpc_pb2.StatusRequest(),
-                timeout=CallTimeout(_PROBE_S if member.running else probes.PROBE_TIMEOUT_S),
-            )
+            call(rpc_pb2.StatusRequest(), timeout=CallTimeout(timeout_s))
         except grpc.RpcError as error:
             if not needs_login(error):
                 return

@@ -49,12 +49,17 @@ def send_by_grpc(
     return call(request, timeout=CallTimeout(timeout_s), metadata=metadata, wait_for_ready=wait)
 
 
-def serves(cluster: ClusterView, number: int) -> bool:
-    """Return whether a member answers a read. Raises MemberEnded."""
-    member = cluster.members[number]
+def require_running(member: Member) -> None:
+    """Raise MemberEnded, with the end of the member's log, unless the member runs."""
     if not member.running:
         code = member.process.returncode if member.process is not None else None
         raise MemberEnded(f"{member.name} ended with {code}:\n{member.log_tail()}")
+
+
+def serves(cluster: ClusterView, number: int) -> bool:
+    """Return whether a member answers a read. Raises MemberEnded."""
+    member = cluster.members[number]
+    require_running(member)
     error = _read(cluster, number, PROBE_TIMEOUT_S, serializable=member.learner).exception()
     return error is None or needs_login(error)
 

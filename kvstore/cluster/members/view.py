@@ -1,4 +1,4 @@
-"""What the helpers of `Cluster` may use of it. They cannot import it, since it imports them."""
+"""The type of a `Cluster` in the modules that `Cluster` itself imports."""
 
 from typing import Protocol
 

@@ -44,7 +44,7 @@ _ETCD_DEFAULTS: Final = {
 _RECEIVED: Final = re.compile(rb"^etcd_network_snapshot_receive_success\S* (\S+)", re.MULTILINE)
 
 
-class _Pace(NamedTuple):
+class _Mode(NamedTuple):
     """What differs between a store under load and the small store of an episode.
 
     Attributes:
@@ -59,11 +59,11 @@ class _Pace(NamedTuple):
     install_s: float
 
 
-_UNDER_LOAD: Final = _Pace("KV/Put", rpc_pb2.PutRequest(key=b"chaos/flood"), 10.0, 0.03)
-_AT_REST: Final = _Pace("Maintenance/Alarm", NO_CHANGE, 3.0, 0.01)
+_UNDER_LOAD: Final = _Mode("KV/Put", rpc_pb2.PutRequest(key=b"chaos/flood"), 10.0, 0.03)
+_AT_REST: Final = _Mode("Maintenance/Alarm", NO_CHANGE, 3.0, 0.01)
 
 
-def _pace(scene: RealScene) -> _Pace:
+def _mode(scene: RealScene) -> _Mode:
     return _AT_REST if scene.is_at_rest else _UNDER_LOAD
 
 
@@ -103,22 +103,23 @@ _lagging = partial(
 )
 
 
-class _Absence:
-    """The time for which one member is away from its peers, while they write."""
+class _Laggard:
+    """A member that has just been cut off or killed. It is a follower, except in some episodes."""
 
     def __init__(self, scene: RealScene, *, is_killed: bool = False) -> None:
         self._scene = scene
         self._first_leader = scene.leader()
-        self.victim = scene.pick(scene.up(without=self._first_leader))
-        self._received = 0.0 if is_killed else snapshots_received(scene.cluster, self.victim)
-        self._fault = scene.cluster.kill(self.victim) if is_killed else cut_off(scene, self.victim)
+        self.number = scene.pick(scene.up(without=self._first_leader))
+        self._received = 0.0 if is_killed else snapshots_received(scene.cluster, self.number)
+        self._fault = scene.cluster.kill(self.number) if is_killed else cut_off(scene, self.number)
         self._began = time.monotonic()
 
     def leader(self) -> int:
-        return self._scene.leader() if self.victim == self._first_leader else self._first_leader
+        """Return the others' leader, which is a new one if the laggard itself has led."""
+        return self._scene.leader() if self.number == self._first_leader else self._first_leader
 
     def outlast_the_log(self, at_least_s: float = 0.0) -> Script:
-        """Write until the leader has compacted its log past the victim's."""
+        """Write until the leader has compacted its log past the laggard's."""
         cluster = self._scene.cluster
         self._write(kept_entries(cluster) + BATCH)
         yield Wait(self._began + max(at_least_s, retention_s(cluster)) - time.monotonic())
@@ -127,20 +128,20 @@ class _Absence:
 
     def _write(self, count: int) -> None:
         scene = self._scene
-        pace = _pace(scene)
+        mode = _mode(scene)
         leader = self.leader()
         deadline = time.monotonic() + FLOOD_S
         for done in range(0, count, BATCH):
             if scene.stopped() or time.monotonic() > deadline:
                 return
-            flood(scene.cluster, leader, pace.rpc, [pace.filler] * min(BATCH, count - done), CALL_S)
+            flood(scene.cluster, leader, mode.rpc, [mode.filler] * min(BATCH, count - done), CALL_S)
 
     def reconnect(self) -> None:
-        drop_buffered(self._scene, self.victim)
+        drop_buffered(self._scene, self.number)
         self._fault.heal()
 
     def has_snapshot(self) -> bool:
-        return snapshots_received(self._scene.cluster, self.victim) > self._received
+        return snapshots_received(self._scene.cluster, self.number) > self._received
 
     def count_snapshot(self, injection: Counted) -> None:
         if _becomes_true(self._scene, self.has_snapshot, POLL_S):
@@ -153,24 +154,24 @@ class _Absence:
 )
 def lag(scene: RealScene) -> Script:
     """Kill a follower, and start it once it needs a snapshot."""
-    absence = _Absence(scene, is_killed=True)
+    laggard = _Laggard(scene, is_killed=True)
     yield (injection := scene.counted())
-    yield from absence.outlast_the_log()
-    scene.start_ended(absence.victim)
-    absence.count_snapshot(injection)
+    yield from laggard.outlast_the_log()
+    scene.start_ended(laggard.number)
+    laggard.count_snapshot(injection)
 
 
 # Usually forbid compactions, which would cancel the watches that must survive a snapshot.
 @_lagging(needs_history=0.75)
 def lag_follower(scene: RealScene) -> Script:
     """Cut a follower off until it needs a snapshot, and change the membership meanwhile."""
-    absence = _Absence(scene)
+    laggard = _Laggard(scene)
     yield (injection := scene.counted())
     # At rest, the caller's own requests change the membership, and no client waits for timeouts.
-    learner = None if scene.is_at_rest else _add_learner(scene, absence.leader())
-    yield from absence.outlast_the_log(0.0 if scene.is_at_rest else CUT_OFF_S)
-    absence.reconnect()
-    absence.count_snapshot(injection)
+    learner = None if scene.is_at_rest else _add_learner(scene, laggard.leader())
+    yield from laggard.outlast_the_log(0.0 if scene.is_at_rest else CUT_OFF_S)
+    laggard.reconnect()
+    laggard.count_snapshot(injection)
     if learner is not None:
         changes.await_service(scene.cluster)
         changes.unlist(scene.cluster, learner)
@@ -189,27 +190,28 @@ def _add_learner(scene: RealScene, leader: int) -> int:
 @_lagging(ends_members=True)
 def kill_in_snapshot(scene: RealScene) -> Script:
     """SIGKILL a follower while it receives or installs a snapshot, then start it."""
-    absence = _Absence(scene)
+    laggard = _Laggard(scene)
     yield (injection := scene.counted())
-    yield from absence.outlast_the_log()
-    folder = scene.cluster.members[absence.victim].data_dir / "member" / "snap"
+    yield from laggard.outlast_the_log()
+    folder = scene.cluster.members[laggard.number].data_dir / "member" / "snap"
     files = set(folder.glob("*"))
-    absence.reconnect()
+    laggard.reconnect()
     if _becomes_true(scene, lambda: not files.issuperset(folder.glob("*")), FILE_POLL_S):
         injection.count = 1
-    time.sleep(scene.random.expovariate(1 / _pace(scene).install_s))
-    scene.cluster.kill(absence.victim)
-    scene.start_ended(absence.victim)
+    time.sleep(scene.random.expovariate(1 / _mode(scene).install_s))
+    scene.cluster.kill(laggard.number)
+    scene.start_ended(laggard.number)
 
 
 @_lagging(ends_members=True)
 def defragment_in_snapshot(scene: RealScene) -> Script:
     """Defragment a follower repeatedly while it receives a snapshot, then kill and restart it."""
     cluster = scene.cluster
-    absence = _Absence(scene)
-    victim = absence.victim
+    laggard = _Laggard(scene)
+    victim = laggard.number
     yield (injection := scene.counted())
-    target_revision = cluster.status(absence.leader(), CALL_S).header.revision + BATCH
+    # It has caught up once it has some of the writes that fill the log.
+    target_revision = cluster.status(laggard.leader(), CALL_S).header.revision + BATCH
 
     def has_caught_up() -> bool:
         with contextlib.suppress(grpc.RpcError):
@@ -219,9 +221,9 @@ def defragment_in_snapshot(scene: RealScene) -> Script:
             return bool(cluster.status(victim).header.revision >= target_revision)
         return not cluster.members[victim].running
 
-    yield from absence.outlast_the_log()
-    absence.reconnect()
-    if _becomes_true(scene, has_caught_up, 0.0) and absence.has_snapshot():
+    yield from laggard.outlast_the_log()
+    laggard.reconnect()
+    if _becomes_true(scene, has_caught_up, 0.0) and laggard.has_snapshot():
         injection.count = 1
     scene.serves_or_ends(victim, CALL_S)
     time.sleep(COMMIT_S)
@@ -231,5 +233,5 @@ def defragment_in_snapshot(scene: RealScene) -> Script:
 
 def _becomes_true(scene: RealScene, condition: Callable[[], bool], poll_s: float) -> bool:
     with contextlib.suppress(NotInTime):
-        return wait_until(condition, _pace(scene).receipt_s, "a snapshot arrives", poll_s)
+        return wait_until(condition, _mode(scene).receipt_s, "a snapshot arrives", poll_s)
     return False

@@ -52,8 +52,7 @@ def terminate(scene: RealScene) -> Script:
 def stop_gracefully(scene: RealScene, number: int) -> None:
     """SIGTERM a member, and check how it ends. Raises MemberEnded if it has crashed before."""
     member = scene.cluster.members[number]
-    if not member.running:
-        probes.serves(scene.cluster, number)
+    probes.require_running(member)
     try:
         if (code := scene.cluster.stop(number, EXIT_S)) not in GRACEFUL:
             scene.found("no graceful end", f"{member.name} ended with {code} at SIGTERM")
