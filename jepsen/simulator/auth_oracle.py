@@ -9,12 +9,10 @@ The permissions that a request needs are computed independently of the server's 
 trade-off: the state itself is the server's (`AuthStore`), which other tests compare with etcd's.
 """
 
-from __future__ import annotations
-
 from bisect import bisect_right
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from kvstore.api.errors import INVALID_AUTH_TOKEN, PERMISSION_DENIED
 from kvstore.api.rpcs import rpcs_of
@@ -27,10 +25,7 @@ from kvstore.server.node.as_user import decode_as
 from kvstore.server.node.request import Kind
 from kvstore.server.storage.backend.contract import AUTH
 from kvstore.testing.simulation.machines.loop import Violation
-
-if TYPE_CHECKING:
-    from jepsen.simulator.checks import Checks
-    from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.node import Node
 
 USERS: Final = ("u0", "u1", "u2")
 """The users whose permissions change. All clients but `RandomClient` ones log in as root."""
@@ -88,11 +83,15 @@ class AuthOracle:
         awaiting_login: clients that need a token; `users.Administrator` gets them one.
     """
 
-    def __init__(self, checks: Checks) -> None:
+    def __init__(
+        self, count: Callable[[str], None], range_at: Callable[[bytes, bytes, int], list[KeyValue]]
+    ) -> None:
+        """The arguments are the methods of `Checks` with the same names."""
         self.tokens: dict[str, str] = {}
         self.awaiting_login: dict[str, None] = {}
         self.states = [AuthState(0, ("", b""), False, 1, (), {}, {})]
-        self._checks = checks
+        self._count = count
+        self._range_at = range_at
         self._indexes = [0]
         self._acknowledged = 0
         """Position of the newest state whose change has been acknowledged."""
@@ -120,7 +119,7 @@ class AuthOracle:
         if index > self._indexes[-1]:
             self.states.append(state)
             self._indexes.append(index)
-            self._checks.count(f"users: {path.rpartition('/')[2]}")
+            self._count(f"users: {path.rpartition('/')[2]}")
         else:
             self.compare(node, index)
 
@@ -179,14 +178,14 @@ class AuthOracle:
                     f"{identity.user} may not write {key!r}, but it was written at {revision},"
                     f" or is bound to the lease of {keys}"
                 )
-        self._checks.count("users: write")
+        self._count("users: write")
 
     def _keys_sharing_leases(self, revision: int, events: Sequence[Event]) -> list[bytes]:
         """Return the existing keys that share a lease with the keys that were put."""
         leases = {KeyValue.FromString(event[2]).lease for event in events if event[0] == PUT}
         if not any(leases):
             return []
-        before = self._checks.range_at(b"", b"\xff", revision - 1)
+        before = self._range_at(b"", b"\xff", revision - 1)
         return [kv.key for kv in before if kv.lease and kv.lease in leases]
 
     # Checking requests and responses.
@@ -232,14 +231,14 @@ class AuthOracle:
                 self._allows(state, auth_request) for state in self.states[auth_request.known :]
             ):
                 raise Violation(f"{who} was answered without the right to ask: {request}")
-            self._checks.count("users: answered" if self.enabled else "users: off")
+            self._count("users: answered" if self.enabled else "users: off")
         elif refusal.endswith(PERMISSION_DENIED.message):
             states = self.states[auth_request.known :]
             if not _has_lease(request) and all(
                 self._allows(state, auth_request) for state in states
             ):
                 raise Violation(f"{who} was answered {refusal!r} and may ask: {request}")
-            self._checks.count("users: denied")
+            self._count("users: denied")
 
     def _allows(self, state: AuthState, auth_request: AuthRequest) -> bool:
         if not state.enabled or isinstance(auth_request.request, rpc_pb2.AuthenticateRequest):

@@ -51,7 +51,7 @@ class LongRun(Simulation):
     def _find_leaks(self) -> None:
         """Raise Violation if a member holds more buffers or tasks than an idle member needs."""
         for node in self.checks.members():
-            if (held := node.machine.buffered_bytes()) > MAX_IDLE_BYTES:
+            if (held := node.buffered_bytes()) > MAX_IDLE_BYTES:
                 raise Violation(f"{node.name} holds {held} bytes in buffers after a calm time")
             tasks = node.aio.open_tasks()
             calls = len(node.calls)

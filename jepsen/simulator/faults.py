@@ -14,6 +14,7 @@ from kvstore.testing.simulation.machines.loop import Loop
 from kvstore.testing.simulation.machines.network import Network
 from kvstore.testing.simulation.machines.node import Node, no_delay
 from kvstore.testing.simulation.machines.rpc import OK
+from kvstore.testing.simulation.machines.streams import Streams
 
 KINDS = (
     "crash", "crash_all", "partition", "one_way", "isolate_leader", "transfer", "pause",
@@ -31,7 +32,13 @@ class Faults:
     """Injects random faults at random intervals. Most faults end by themselves."""
 
     def __init__(
-        self, plan: Plan, loop: Loop, network: Network, nodes: Sequence[Node], checks: Checks
+        self,
+        plan: Plan,
+        loop: Loop,
+        network: Network,
+        streams: Streams | None,
+        nodes: Sequence[Node],
+        checks: Checks,
     ) -> None:
         self.struck = 0
         """How many faults have been drawn."""
@@ -41,6 +48,7 @@ class Faults:
         self._schedule = self._random = random = plan.stream("faults")
         self._loop = loop
         self._network = network
+        self._streams = streams
         self._nodes = nodes
         self._checks = checks
         self._mean_pause_s = random.choice((0.5, 1.0, 3.0))
@@ -369,8 +377,8 @@ class Faults:
 
     def _sever(self) -> None:
         """Break the connections between running members, if the run simulates connections."""
-        if self._network.streams is not None:
-            self._network.streams.sever()
+        if self._streams is not None:
+            self._streams.sever()
 
     def _bad_network(self) -> None:
         random = self._random

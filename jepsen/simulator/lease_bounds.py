@@ -89,12 +89,12 @@ def backlog(node: Node, entries: int, entry_s: float) -> Iterator[None]:
     """Propose entries, each of which keeps this member's process busy for `entry_s`."""
     handlers = node.member.machine.handlers
     process = node.process
-    outside = node.outside
+    processor = node.processor
     delete = handlers[Kind.DELETE_RANGE]
 
     def slow_delete(body: bytes, answered: bool) -> Response | Steps[Pieces]:
         process.paused_until = max(process.paused_until, node.loop.now) + entry_s
-        outside.processor.slow_step(entry_s)
+        processor.slow_step(entry_s)
         return delete(body, answered)
 
     handlers[Kind.DELETE_RANGE] = slow_delete

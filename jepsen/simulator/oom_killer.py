@@ -36,6 +36,6 @@ class OomKiller:
             return
         self._loop.after(POLL_S, "kernels look", self.start)
         for node in self._nodes:
-            if node.up and node.machine.held_bytes() > self._most_bytes:
+            if node.up and node.held_bytes() > self._most_bytes:
                 self._checks.count("killed: out of memory")
                 self._crash(node, self._loop.random.expovariate(1 / DOWN_S))

@@ -39,6 +39,7 @@ from kvstore.system.files import memory_directory
 from kvstore.testing.simulation.machines.loop import Loop, Violation
 from kvstore.testing.simulation.machines.network import Network
 from kvstore.testing.simulation.machines.node import Node, bootstrapped, joining
+from kvstore.testing.simulation.machines.outside import assemble
 from kvstore.testing.simulation.machines.random_config import RandomConfig
 from kvstore.testing.simulation.machines.streams import Streams
 
@@ -97,8 +98,9 @@ class Simulation:
         self.longest_ttl_s = requests.TTL_S if plan.workload == requests.REQUESTS else 0
         """Added to `SETTLE_S` if leases live longer than usual."""
         self._folder = TemporaryDirectory(prefix="sim-", dir=memory_directory())
-        if self.around.streams:
-            self.network.streams = Streams(self.network, self.loop, self.around)
+        self.streams = (
+            Streams(self.network, self.loop, self.around) if self.around.streams else None
+        )
         size = random.choice((3, 3, 3, 4, 5, 5, 7, 1))
         initial = {f"n{i}": (f"http://n{i}",) for i in range(1, (plan.members or size) + 1)}
         self.checks = Checks(
@@ -107,7 +109,7 @@ class Simulation:
         self.loop.after_event = self.checks.observe
         self.checks.on_stall = self._peek
         if self.around.users:
-            self.checks.rights = AuthOracle(self.checks)
+            self.checks.rights = AuthOracle(self.checks.count, self.checks.range_at)
         self.nodes = self.checks.nodes
         drawn_pre_vote = plan.stream("pre-vote").random() < 0.7
         self._pre_vote = drawn_pre_vote if plan.pre_vote is None else plan.pre_vote
@@ -136,7 +138,7 @@ class Simulation:
             for i in range(MAX_WATCHERS if plan.watchers < 0 else plan.watchers)
         ]
         self.burster = Burster(plan, self.loop, self.nodes, self.world.oracle, self.around)
-        self.faults = Faults(plan, self.loop, self.network, self.nodes, self.checks)
+        self.faults = Faults(plan, self.loop, self.network, self.streams, self.nodes, self.checks)
         self.killer = OomKiller(
             self.loop,
             self.nodes,
@@ -173,8 +175,10 @@ class Simulation:
             self._snapshot_count,
             state,
             folder if self.plan.on_files else None,
+            assemble=assemble,
             pre_vote=self._pre_vote,
             around=self.around,
+            streams=self.streams,
         )
         node.stalls_until = self.plan.chaos_s
         if self.around.own_flags:

@@ -1,7 +1,7 @@
 """Finds the modules that a source file imports."""
 
 import ast
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import cache
 from pathlib import Path
 
@@ -34,3 +34,30 @@ def imported(tree: ast.AST) -> set[str]:
 def imports_of(path: Path) -> frozenset[str]:
     """Return `imported` for a file, which is parsed once for all tests."""
     return frozenset(imported(ast.parse(path.read_text())))
+
+
+def in_circles(root: Path, files: Iterable[Path]) -> list[str]:
+    """Return the modules that import themselves through others, if only for the type checker."""
+    paths = {
+        ".".join(path.relative_to(root).with_suffix("").parts).removesuffix(".__init__"): path
+        for path in files
+    }
+    graph: dict[str, set[str]] = {module: set() for module in paths}
+    for module, path in paths.items():
+        for node in ast.walk(ast.parse(path.read_text())):
+            if isinstance(node, ast.Import):
+                graph[module].update(alias.name for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and node.module:
+                names = (f"{node.module}.{alias.name}" for alias in node.names)
+                graph[module].update(name if name in paths else node.module for name in names)
+
+    def reachable(module: str) -> set[str]:
+        found: set[str] = set()
+        pending = [module]
+        while pending:
+            new = graph.get(pending.pop(), set()) - found
+            found |= new
+            pending += new
+        return found
+
+    return sorted(module for module in graph if module in reachable(module))

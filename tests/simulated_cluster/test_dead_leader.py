@@ -23,7 +23,7 @@ def test_a_dead_leader_is_replaced_before_an_election_time_out(seed: int) -> Non
 def test_a_leader_that_is_told_to_move_is_not_taken_for_dead() -> None:
     """CLU-12: nobody listens at its new address yet, and its connections break as well."""
     scenario = Scenario(0, around=RandomConfig(streams=True))
-    streams = scenario.simulation.network.streams
+    streams = scenario.simulation.streams
     assert streams is not None
     for number in range(10):
         answers: list[Result] = []

@@ -100,7 +100,7 @@ class Readers(Scenario):
             self.ask("writer", request)
             assert self.answered() == [("writer", OK)]
         if slow:
-            self.after_each_slice(partial(self.leader.outside.processor.slow_step, BUDGET_S))
+            self.after_each_slice(partial(self.leader.processor.slow_step, BUDGET_S))
 
     def after_each_slice(self, then: Callable[[], None]) -> None:
         reader = self.core.reader

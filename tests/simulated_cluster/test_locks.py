@@ -250,7 +250,7 @@ def test_of_many_locks_taken_at_once_a_turn_of_the_event_loop_takes_a_few(
     proposed: Counter[int] = Counter()
 
     def propose_slowly(*arguments: Any) -> int:
-        leader.outside.processor.slow_step(BUDGET_S / a_turn)
+        leader.processor.slow_step(BUDGET_S / a_turn)
         proposed[loop.events] += 1
         return propose(*arguments)
 

@@ -22,21 +22,21 @@ def simulate(around: RandomConfig, plan: Plan = SMALL) -> Outcome:
 def test_applying_and_answering_take_time_in_proportion_to_the_data() -> None:
     scenario = Scenario(0, around=RandomConfig(handled_bytes_per_s=1e6))
     node, now = scenario.leader, scenario.simulation.loop.now
-    node.machine.handle(100_000)
+    node.handle(100_000)
     assert node.process.paused_until == pytest.approx(now + 0.1, abs=0.001)
-    node.machine.handle(50_000)
+    node.handle(50_000)
     assert node.process.paused_until == pytest.approx(now + 0.15, abs=0.001)
 
 
 def test_copying_takes_time_in_proportion_to_the_store() -> None:
     scenario = Scenario(0, around=RandomConfig(copied_bytes_per_s=1e6))
-    before = scenario.leader.machine.copy_s()
+    before = scenario.leader.copy_s()
     answers = [
         scenario.put(scenario.leader, b"k" * 10_000 + b"%d" % number) for number in range(10)
     ]
     scenario.until(lambda: all(answers))
     # Each put of these is stored as its key, and its value is the key.
-    assert scenario.leader.machine.copy_s() == pytest.approx(before + 0.2, abs=0.01)
+    assert scenario.leader.copy_s() == pytest.approx(before + 0.2, abs=0.01)
 
 
 def test_each_link_has_a_length_of_its_own_in_either_direction() -> None:

@@ -1,18 +1,17 @@
 """A simulated host that runs the real server's start code."""
 
 import asyncio
-from collections.abc import Callable, Sequence
-from concurrent.futures import Executor
-from contextlib import ExitStack
+import threading
+from collections.abc import Callable, Coroutine, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from functools import partial
-from pathlib import Path
-from types import SimpleNamespace
-from typing import Final, cast
+from typing import Any, Final
+from unittest.mock import patch
 
 from jepsen.simulator.operator_errors import refusals
-from jepsen.simulator.operator_errors.network import Hosts
-from jepsen.simulator.operator_errors.start import Start, fetch_members
+from jepsen.simulator.operator_errors.network import Hosts, NamedMachine
+from jepsen.simulator.operator_errors.outside import HostOutside
 from jepsen.simulator.operator_errors.truth import (
     EMPTY,
     ClusterIncarnation,
@@ -23,30 +22,25 @@ from jepsen.simulator.operator_errors.truth import (
     check_revision,
 )
 from kvstore.pb import rpc_pb2
-from kvstore.server.bootstrap import identity_file
+from kvstore.server.bootstrap import datadir, flags, join, peer_pages
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.config.config import Config
-from kvstore.server.identity.values import Identity
 from kvstore.server.main.assembly import Parts
 from kvstore.server.main.process import Server
 from kvstore.server.mvcc.store import Changes
 from kvstore.server.node.bootstrap import FIRST_INDEX
-from kvstore.server.peer.streams import Incoming
 from kvstore.server.peer.transport import PeerTransport
-from kvstore.server.storage.wal.log import Batch, Wal
-from kvstore.server.storage.wal.replay import LogState
-from kvstore.testing.simulation.machines.aio import SimThread, new_event_loop
-from kvstore.testing.simulation.machines.disk import Disk, DiskWriter
-from kvstore.testing.simulation.machines.loop import Loop, Process, Violation
-from kvstore.testing.simulation.machines.node import COMMIT_S, Node
-from kvstore.testing.simulation.machines.rpc import Exchange, SimPort
+from kvstore.server.storage.wal.log import Wal
+from kvstore.testing.simulation.machines.aio import new_event_loop
+from kvstore.testing.simulation.machines.loop import Loop, Violation
+from kvstore.testing.simulation.machines.rpc import SimPort
 from raft import Message
 
 SMALL_QUOTA: Final = 8192
 """A quota in bytes that is smaller than the data of any cluster that uses it."""
 
 
-class Host:
+class Host(NamedMachine):
     """A URL, a command line, a mounted data directory, and at most one server process.
 
     Attributes:
@@ -61,32 +55,18 @@ class Host:
 
     # Each start of the server process replaces these attributes.
     config: Config
-    outside: _Outside
-    parts: Parts
-    server: Server
-    sender: ServerRun
-    """The peer process that sent the bytes being read."""
+    outside: HostOutside
 
-    def __init__(self, loop: Loop, hosts: Hosts, truth: GroundTruth, cluster: str) -> None:
-        self.id = len(hosts.all) + 1
-        self.name = f"h{self.id}"
-        self.url = f"http://{self.name}.invalid:2380"
-        self.client_url = f"http://{self.name}.invalid:2379"
+    def __init__(self, loop: Loop, hosts: Hosts[Host], truth: GroundTruth, cluster: str) -> None:
+        number = len(hosts.all) + 1
+        super().__init__(f"h{number}", number, loop, hosts.links, hosts.around, truth.count)
         self.cluster = cluster
         self.command = Config()
         self.directory = truth.new_directory()
         self.server_run = ServerRun(self.name, self.directory)
-        self.loop = loop
         self.hosts = hosts
-        self.network = hosts.links
         self.observer = truth
-        self.machine = SimpleNamespace(handle=lambda size: None)
-        self.process = Process()
-        self.aio = new_event_loop(loop, self.process, self.name)
-        self.calls: dict[Exchange, None] = {}
         self.files = ExitStack()
-        self.up = False
-        """Whether its process has finished the start code, and listens."""
         self.refusal = self.start_warning = ""
         self.on_message: Callable[[Message], None] = lambda message: None
         self.on_meeting: Callable[[], None] = lambda: None
@@ -97,10 +77,6 @@ class Host:
     @property
     def runs(self) -> bool:
         return self._start is not None
-
-    @property
-    def serves(self) -> bool:
-        return self.up and self.server.serving
 
     @property
     def is_admitted(self) -> bool:
@@ -156,7 +132,7 @@ class Host:
         self.loop.trace(f"{self.name} ends")
         self._start.kill()
         self._start = None
-        self.hosts.died(cast(Node, self))
+        self.hosts.died(self)
         self.process.incarnation += 1
         self.process.paused_until = 0.0
         if self.up:
@@ -195,7 +171,12 @@ class Host:
         elif directory.cluster.origin is None and state.applied.index == FIRST_INDEX:
             directory.cluster.origin = EMPTY
         directory.was_forced = self.config.force_new_cluster
-        self.outside = _Outside(self, wal)
+        transport = partial(
+            PeerTransport,
+            own_urls=self.config.initial_advertise_peer_urls,
+            connect=lambda peer, url, factory: self.hosts.dial(self, url, factory),
+        )
+        self.outside = HostOutside(self, wal, directory, transport)
         self.parts = Parts(self.config, state, self.outside)
         self.server = Server(self.parts)
         self.server.ports = [SimPort(self.calls)]
@@ -296,76 +277,87 @@ class Host:
                 raise Violation(f"{host.name} was promoted, and the data does not fit its quota")
 
 
-class _Log(Disk):
-    """The real WAL, written with the simulated delays of `DiskWriter`."""
-
-    def __init__(self, wal: Wal, directory: Directory) -> None:
-        super().__init__(LogState())
-        self._wal = wal
-        self._directory = directory
-
-    def append(self, batches: list[Batch]) -> None:
-        self._wal.append(batches)
-        self._directory.last_index = self._wal._state.last_index
-
-    def release(self, index: int) -> None:
-        self._wal.release(index)
+class _Killed(BaseException):
+    """Unwinds the thread of a process that has died."""
 
 
-class _Outside:
-    """The simulated I/O of one server process. It also acts as the log writer."""
+class Start(threading.Thread):
+    """The thread that runs a server's blocking startup code, before its event loop begins.
 
-    make_room: Callable[[], None]  # never called: this disk does not fill up
+    It runs only while the simulation waits for it. `start.simulated_starts` makes it yield.
+    """
 
-    def __init__(self, host: Host, wal: Wal) -> None:
-        self.random = host.loop.random
-        self.fatal = host.loop.fail
-        self._host = host
-        self._log = _Log(wal, host.directory)
-        self._thread = SimThread(host.loop, host.process, host.name, lambda: COMMIT_S)
+    def __init__(self, host: Host, kill_at: int) -> None:
+        """`kill_at` is the number of the step at which the process is killed; 0 for none."""
+        super().__init__(daemon=True)
+        self.host = host
+        self._steps_left = kill_at
+        self._resumed = threading.Semaphore(0)
+        self._yielded = threading.Semaphore(0)
+        self._killed = False
+        self._next: Callable[[], object]
+        """The callback to run in the host's event loop when the thread yields."""
+        self.start()
 
-    def processor_time(self) -> float:
-        return 0.0
+    def run(self) -> None:
+        host = self.host
+        try:
+            self._wait_for_resume()
+            datadir.require_data_to_force(host.config)
+            state, wal = datadir.open_state(host.config)
+            self._next = partial(host.begin, flags.apply_flags(host.config, state, wal), wal)
+        except _Killed:
+            pass
+        except flags.REFUSALS as error:
+            self._next = partial(host.end, str(error))
+        except BaseException as error:
+            self._next = partial(host.loop.fail, error)
+        self._yielded.release()
 
-    def next_iteration(self, work: Callable[[], None]) -> None:
-        self._host.aio.call_later(0.0, work)
+    def resume(self) -> None:
+        """Let the thread run until it waits or ends."""
+        self._resumed.release()
+        self._yielded.acquire()
+        self.host.aio.enter(self._next)
 
-    def log_writer(self, persisted: Callable[[int], None], observe: object) -> _Outside:
-        host = self._host
-        self._writer = DiskWriter(
-            host.loop,
-            host.process,
-            host.name,
-            self._log,
-            lambda token: host.aio.enter(partial(persisted, token)),
-            self.fatal,
-        )
-        self.submit = self._writer.submit
-        self.release = self._writer.release
-        return self
+    def kill(self) -> None:
+        self._killed = True
+        self._resumed.release()
+        self.join()
 
-    async def close(self) -> None:
-        self._writer.close()
+    def wait[T](self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        """From the thread, run a coroutine in the host's event loop and return its result."""
+        host = self.host
+        tasks = []
 
-    def transport(self, state: State) -> PeerTransport:
-        host = self._host
-        self._transport = PeerTransport(
-            state.cluster.cluster_id,
-            state.member_id,
-            own_urls=host.config.initial_advertise_peer_urls,
-            connect=lambda peer, url, factory: host.hosts.dial(host, url, factory),
-        )
-        return self._transport
+        def begin() -> None:
+            tasks.append(host.aio.create_task(work()))
+            tasks[0].add_done_callback(lambda _: host.later("goes on", self.resume))
 
-    def accept_peer(self) -> asyncio.Protocol:
-        return Incoming(self._transport)
+        def kill() -> None:
+            host.observer.count("start killed at a step")
+            host.later("is killed in its start", host.kill)
 
-    def backend_thread(self) -> Executor:
-        return self._thread
+        self._steps_left -= 1
+        self._next = kill if self._steps_left == 0 else begin
+        self._yielded.release()
+        self._wait_for_resume()
+        return tasks[0].result()
 
-    def save_identity(self, snap_dir: Path, identity: Identity) -> None:
-        identity_file.save(snap_dir, identity)
+    def sleep(self, seconds: float) -> None:
+        self.wait(lambda: asyncio.sleep(seconds))
 
-    def crash(self) -> None:
-        self._writer.crash()
-        self._thread.crash()
+    def _wait_for_resume(self) -> None:
+        self._resumed.acquire()
+        if self._killed:
+            raise _Killed
+
+
+async def fetch_members(host: Host, peer_urls: Sequence[str]) -> join.Remote | None:
+    """An asynchronous `join.fetch` for a running member, whose simulated threads cannot block."""
+    for url in peer_urls:
+        with suppress(OSError):
+            page = await host.hosts.page(host, url, "/members", join.BOOTSTRAP_TIMEOUT_S)
+            with patch.object(peer_pages, "get", return_value=page):
+                return join.fetch([url], join.BOOTSTRAP_TIMEOUT_S)
+    return None

@@ -1,20 +1,15 @@
 """A simulated client for ``--join``, which also checks the membership changes it requests."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
+from jepsen.simulator.operator_errors.host import Host, Start
 from jepsen.simulator.operator_errors.network import UNREACHABLE, call
 from kvstore.api.errors import UNHEALTHY, Code, EtcdError
 from kvstore.client import ClientError, OutcomeUnknown, Unreachable
 from kvstore.pb import rpc_pb2
 from kvstore.testing.simulation.machines.loop import Violation
-
-if TYPE_CHECKING:
-    from jepsen.simulator.operator_errors.host import Host
-    from jepsen.simulator.operator_errors.start import Start
 
 CONTACT_S: Final = 2.0
 """How long after its last start or fault a member is assumed to be connected to its peers."""

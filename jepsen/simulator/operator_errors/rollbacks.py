@@ -41,7 +41,7 @@ async def any_rollback(site: Site) -> None:
         await asyncio.sleep(site.random.choice((0.0, 0.0, 0.1, 4.0)))
     await site.disturb(MISTAKE_S)
     await advice.follow(site)
-    cluster.end_forks(site.members)
+    cluster.end_forks({host.parts.member.raft.id: host.directory for host in site.members})
 
 
 def _draw_clone(site: Site, clones: list[Directory]) -> Directory:

@@ -16,6 +16,7 @@ from jepsen.simulator.operator_errors import (
     upkeep,
     wrong_starts,
 )
+from jepsen.simulator.operator_errors.host import Host
 from jepsen.simulator.operator_errors.network import Hosts
 from jepsen.simulator.operator_errors.site import Site
 from jepsen.simulator.operator_errors.start import simulated_starts
@@ -84,7 +85,7 @@ class Mistakes:
         self.loop = Loop(plan.seed)
         self._folder = TemporaryDirectory(prefix="sim-", dir=memory_directory())
         self._truth = GroundTruth(Path(self._folder.name))
-        self._hosts = Hosts(self.loop)
+        self._hosts = Hosts[Host](self.loop)
         self._site = Site(self.loop, self._hosts, self._truth, "first", plan.stream("founding"))
         self._aio = new_event_loop(self.loop, Process(), "operator")
         self._mistakes_drawn = 0

@@ -43,7 +43,7 @@ class Site:
     """
 
     def __init__(
-        self, loop: Loop, hosts: Hosts, truth: GroundTruth, name: str, random: Random
+        self, loop: Loop, hosts: Hosts[Host], truth: GroundTruth, name: str, random: Random
     ) -> None:
         self.loop = loop
         self.hosts = hosts

@@ -5,19 +5,14 @@ Raft message merges the sender's with the receiver's. The merge is a violation i
 different data, or if both have committed entries.
 """
 
-from __future__ import annotations
-
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.testing.simulation.machines.loop import Violation
 from raft import EntryTerm, Message
-
-if TYPE_CHECKING:
-    from jepsen.simulator.operator_errors.host import Host
 
 EMPTY: Final = "no data"
 
@@ -48,13 +43,13 @@ class ClusterIncarnation:
         self.may_fork = True
         self.acknowledged = []
 
-    def end_forks(self, members: Iterable[Host]) -> None:
-        """Continue with the fork on which all these members serve."""
+    def end_forks(self, holders: dict[int, Directory]) -> None:
+        """Continue with the fork on which these directories serve, by their member ids."""
         self.may_fork = False
         self.committed = min(self.committed, 1)
         self.terms.clear()
         self.revisions.clear()
-        self.holders = {host.parts.member.raft.id: host.directory for host in members}
+        self.holders = holders
 
 
 @dataclass(slots=True, eq=False)

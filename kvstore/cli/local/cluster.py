@@ -14,10 +14,8 @@ from typing import Final
 
 from kvstore.cli.local import causes, swap
 from kvstore.cli.local.answers import ask
-from kvstore.cli.local.errors import Damaged, LocalError, WritesMissing
-from kvstore.cli.local.fact_gathering import Attempts, is_refused, quick_facts, signal_all
+from kvstore.cli.local.errors import LocalError
 from kvstore.cli.local.git import ignore_directory
-from kvstore.cli.local.hints import fault_command
 from kvstore.cli.local.layout import LocalLayout
 from kvstore.cli.local.logs import log_size
 from kvstore.cli.local.member_data import (
@@ -28,18 +26,14 @@ from kvstore.cli.local.member_data import (
     segments,
 )
 from kvstore.cli.local.member_reports import ReportPipe
-from kvstore.cli.local.planning.diagnosis import Diagnosis
 from kvstore.cli.local.planning.facts import Answer, LastSeen, MemberList, is_quorum
-from kvstore.cli.local.planning.losses import may_go_back
 from kvstore.cli.local.ports import HOST
 from kvstore.cli.local.record import Record
 from kvstore.cli.local.rescue import OpenFiles, rescued
-from kvstore.cli.local.startup import start_members
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.credentials.certs import Folder
-from kvstore.cluster.faults.injection import Target
 from kvstore.cluster.faults.member_faults import kill_together
-from kvstore.cluster.processes.launch import START_S, Member, NotInTime, wait_until
+from kvstore.cluster.processes.launch import Member, NotInTime, wait_until
 from kvstore.cluster.proxies.links.proxy import Links
 from kvstore.server.main.reports import Status
 from kvstore.system.ports import has_listener
@@ -146,26 +140,6 @@ class LocalCluster(Cluster):
 
     # Processes.
 
-    def start(self, *numbers: Target, wait: bool = True, timeout_s: float = START_S) -> None:
-        """Start members for a fault or its healing. Raises Damaged if one needs a repair."""
-        chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
-        members = [self.members[number] for number in chosen]
-        self.rescue()
-        found = Diagnosis(quick_facts(self, Attempts()))
-        if may_go_back(found):
-            try:
-                start_members(self)  # it lets the newest data win
-            except WritesMissing as error:
-                command = f"{fault_command(self.directory)} repair --yes"
-                raise Damaged(f"{error}.\nTo go on with the newest data:\n  {command}") from None
-        else:
-            self.launch_all([m for m in members if m.name not in found.problems], found.members)
-        for member in members:
-            if not member.running and (problem := found.problems.get(member.name)):
-                raise Damaged(f"{member.name} {problem}, so it needs kvstore fault repair")
-        if wait:
-            self.wait_ready(*chosen, timeout_s=timeout_s)
-
     def launch_all(self, members: Sequence[Member], listed: MemberList) -> None:
         """Start members. Those without a log join `listed`, or found a cluster if it is empty."""
         joining = [member for member in members if listed and _lacks_log(member)]
@@ -212,12 +186,9 @@ class LocalCluster(Cluster):
         if self.calls is not None:
             self.calls.refresh()
 
-    def diagnose(self) -> Diagnosis:
-        """Return what is wrong with the members, given how their last processes ended."""
-        # Any other exit says nothing about the directory, which may be fit for the next start.
-        blaming = (Status.DAMAGED, Status.REMOVED)
-        exited = {name for name, pipe in self.reports.items() if pipe.status in blaming}
-        return Diagnosis(quick_facts(self, Attempts(started=exited)))
+    def is_refused(self, member: Member) -> bool:
+        """Return whether a member has reported that peers refuse it, since it last had a leader."""
+        return self.reports[member.name].status is Status.REFUSED
 
     def cause(self, member: Member) -> str:
         """Return why a member has ended or waits, as indented lines; "" if somebody stopped it."""
@@ -237,7 +208,7 @@ class LocalCluster(Cluster):
 
     def observe(self, members: Iterable[Member]) -> list[Answer]:
         """Record how far members have come. Their files may say less once they are replaced."""
-        in_step = [member for member in members if member.active and not is_refused(self, member)]
+        in_step = [member for member in members if member.active and not self.is_refused(member)]
         answers = [each for m in in_step if (each := ask(m, self.folder, OBSERVE_TIMEOUT_S))]
         for answer in answers:
             self.record.advance(answer)
@@ -376,6 +347,12 @@ class LocalCluster(Cluster):
             files.close()
         for pipe in self.reports.values():
             pipe.close()
+
+
+def signal_all(members: Iterable[Member], number: signal.Signals) -> None:
+    for member in members:
+        with contextlib.suppress(RuntimeError):  # it is not running
+            member.signal(number)
 
 
 def _lacks_log(member: Member) -> bool:

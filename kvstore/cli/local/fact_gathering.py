@@ -1,19 +1,19 @@
 """Gathers the facts about a local cluster from its directories and from the members that run."""
 
-from __future__ import annotations
-
 import signal
 import time
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvstore.cli.local.answers import ask, dialing_peers, serves
+from kvstore.cli.local.cluster import LocalCluster, signal_all
 from kvstore.cli.local.member_data import read_directory
+from kvstore.cli.local.planning.diagnosis import Diagnosis
 from kvstore.cli.local.planning.facts import (
     Answer,
     Directory,
@@ -27,9 +27,6 @@ from kvstore.cli.local.rescue import rescued
 from kvstore.cluster.processes.launch import Member
 from kvstore.server.config.urls import same_address
 from kvstore.server.main.reports import Status
-
-if TYPE_CHECKING:
-    from kvstore.cli.local.cluster import LocalCluster
 
 ELECTION_S: Final = 15.0
 """How long a member that reaches a quorum gets to serve, and one that runs gets to answer."""
@@ -58,6 +55,14 @@ class Attempts:
 def quick_facts(cluster: LocalCluster, attempts: Attempts) -> Facts:
     """Return the facts that need neither a wait nor a pause of any member."""
     return _gather(cluster, attempts, patience_s=0, verify=False)
+
+
+def diagnose(cluster: LocalCluster) -> Diagnosis:
+    """Return what is wrong with the members, given how their last processes ended."""
+    # Any other exit says nothing about the directory, which may be fit for the next start.
+    blaming = (Status.DAMAGED, Status.REMOVED)
+    exited = {name for name, pipe in cluster.reports.items() if pipe.status in blaming}
+    return Diagnosis(quick_facts(cluster, Attempts(started=exited)))
 
 
 @contextmanager
@@ -89,17 +94,6 @@ def gather_facts(cluster: LocalCluster, attempts: Attempts, *, for_repair: bool)
         signal_all(active, signal.SIGCONT)
 
 
-def signal_all(members: Iterable[Member], number: signal.Signals) -> None:
-    for member in members:
-        with suppress(RuntimeError):  # it is not running
-            member.signal(number)
-
-
-def is_refused(cluster: LocalCluster, member: Member) -> bool:
-    """Return whether a member has reported, since it last had a leader, that peers refuse it."""
-    return cluster.reports[member.name].status is Status.REFUSED
-
-
 def _gather(cluster: LocalCluster, attempts: Attempts, patience_s: float, *, verify: bool) -> Facts:
     last_seen = cluster.record.last_seen  # first, or later writes would seem to be missing
     answers = _ask_all(cluster, [m for m in cluster.members if m.active], patience_s)
@@ -119,7 +113,7 @@ def _state(cluster: LocalCluster, member: Member, attempts: Attempts) -> State:
     if member.running:
         if member.name in attempts.stalled:
             return State.STALLED
-        return State.REFUSED if is_refused(cluster, member) else State.RUNNING
+        return State.REFUSED if cluster.is_refused(member) else State.RUNNING
     if member.name not in attempts.started:
         return State.STOPPED
     return _STATES_AFTER_EXIT.get(cluster.reports[member.name].status, State.FAILED)

@@ -14,9 +14,9 @@ from typing import Final
 import grpc
 
 from kvstore.api import errors
-from kvstore.cli.local.cluster import LocalCluster
+from kvstore.cli.local.cluster import LocalCluster, signal_all
 from kvstore.cli.local.errors import LocalError
-from kvstore.cli.local.fact_gathering import signal_all
+from kvstore.cli.local.fact_gathering import diagnose
 from kvstore.cli.local.fault_socket import Caller, Request, Response
 from kvstore.cli.local.hints import fault_command, kvstore_command
 from kvstore.cli.local.options_file import as_flags, stored_flags
@@ -147,7 +147,7 @@ class LocalFaults:
         return Response(f"{text}\n")
 
     def _check_added_members(self) -> None:
-        found = self._cluster.diagnose()
+        found = diagnose(self._cluster)
         running = list(filter(found.runs_elsewhere, found.members))
         if is_quorum((info.id for info in running), found.members):
             names = ", ".join(sorted(map(label, running)))
@@ -190,7 +190,7 @@ class LocalFaults:
     def _heal(self) -> Response:
         cluster = self._cluster
         ended_members = [m for m in cluster.members if not m.running and not m.removed]
-        problems = cluster.diagnose().problems if ended_members else {}
+        problems = diagnose(cluster).problems if ended_members else {}
         damaged = [member for member in ended_members if member.name in problems]
         down = [member.name for member in ended_members if member not in damaged]
         active = cluster.faults

@@ -32,6 +32,7 @@ from kvstore.cli.local.options_file import (
 from kvstore.cli.local.output import Printer, alarm_notice, first_steps, member_table
 from kvstore.cli.local.ports import check_ports, member_name, reserve_free_ports
 from kvstore.cli.local.repair_options import RepairOptions
+from kvstore.cli.local.startup import DiagnosingCluster
 from kvstore.cli.local.supervisor import Supervisor
 from kvstore.cluster.base_port import client_ports
 from kvstore.cluster.credentials.certs import MAX_YEARS, CertsError, Folder, make_certificates
@@ -252,7 +253,7 @@ class _Run:
             if options.detach:
                 raise LocalError(f"--stop could not reach this cluster: {error}") from error
             self.say(f"kvstore fault will not reach this cluster: {error}\n")
-        cluster = LocalCluster(
+        cluster = DiagnosingCluster(
             self._ports,
             self.data_dir,
             folder,

@@ -1,26 +1,25 @@
 """Carries out `steps.Start`, and with it the plain start of a local cluster."""
 
-from __future__ import annotations
-
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from kvstore.cli.local import swap
 from kvstore.cli.local.answers import ask, serves
+from kvstore.cli.local.cluster import LocalCluster
 from kvstore.cli.local.errors import Damaged, LocalError, WritesMissing
-from kvstore.cli.local.fact_gathering import POLL_S, Attempts, gather_facts, is_refused
+from kvstore.cli.local.fact_gathering import POLL_S, Attempts, gather_facts, quick_facts
+from kvstore.cli.local.hints import fault_command
 from kvstore.cli.local.member_data import OVERWRITTEN
 from kvstore.cli.local.planning.diagnosis import Diagnosis
+from kvstore.cli.local.planning.losses import may_go_back
 from kvstore.cli.local.planning.plan import plan_start
 from kvstore.cli.local.planning.steps import Done, Refuse, Start, warnings_of
 from kvstore.cli.local.record import missing_writes
+from kvstore.cluster.faults.injection import Target
 from kvstore.cluster.members.probes import PROBE_TIMEOUT_S
-from kvstore.cluster.processes.launch import Member
-
-if TYPE_CHECKING:
-    from kvstore.cli.local.cluster import LocalCluster
+from kvstore.cluster.processes.launch import START_S, Member
 
 START_TIMEOUT_S: Final = 60.0
 """How long to wait for members to serve. A restart may have to replay a long log."""
@@ -34,6 +33,30 @@ class Outcome(NamedTuple):
 
     serving: set[str]
     stalled: set[str]
+
+
+class DiagnosingCluster(LocalCluster):
+    """A local cluster that looks at the data directories before a fault starts a member."""
+
+    def start(self, *numbers: Target, wait: bool = True, timeout_s: float = START_S) -> None:
+        """Start members for a fault or its healing. Raises Damaged if one needs a repair."""
+        chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
+        members = [self.members[number] for number in chosen]
+        self.rescue()
+        found = Diagnosis(quick_facts(self, Attempts()))
+        if may_go_back(found):
+            try:
+                start_members(self)  # it lets the newest data win
+            except WritesMissing as error:
+                command = f"{fault_command(self.directory)} repair --yes"
+                raise Damaged(f"{error}.\nTo go on with the newest data:\n  {command}") from None
+        else:
+            self.launch_all([m for m in members if m.name not in found.problems], found.members)
+        for member in members:
+            if not member.running and (problem := found.problems.get(member.name)):
+                raise Damaged(f"{member.name} {problem}, so it needs kvstore fault repair")
+        if wait:
+            self.wait_ready(*chosen, timeout_s=timeout_s)
 
 
 def resume(cluster: LocalCluster) -> Path | None:
@@ -108,10 +131,10 @@ def wait_serving(
     """Wait until all members serve, or until one ends or is refused, which needs a new plan."""
     give_up_at = time.monotonic() + timeout_s
     pending = list(members)
-    accepted = [member for member in members if not is_refused(cluster, member)]
+    accepted = [member for member in members if not cluster.is_refused(member)]
     serving: set[str] = set()
     while pending and all(member.running for member in pending):
-        if any(is_refused(cluster, member) for member in pending if member in accepted):
+        if any(cluster.is_refused(member) for member in pending if member in accepted):
             break
         if time.monotonic() > give_up_at:
             return Outcome(serving, {member.name for member in pending})

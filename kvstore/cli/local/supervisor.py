@@ -14,11 +14,11 @@ from functools import partial
 from typing import Final
 
 from kvstore.cli.local import questions, swap
-from kvstore.cli.local.cluster import LocalCluster
+from kvstore.cli.local.cluster import LocalCluster, signal_all
 from kvstore.cli.local.control import Control
 from kvstore.cli.local.dashboard import LocalDashboard
 from kvstore.cli.local.errors import Damaged, LocalError
-from kvstore.cli.local.fact_gathering import POLL_S, is_refused, signal_all
+from kvstore.cli.local.fact_gathering import POLL_S, diagnose
 from kvstore.cli.local.fault_socket import Caller, FaultServer, Request, Response
 from kvstore.cli.local.faults import LocalFaults
 from kvstore.cli.local.hints import fault_command, repair_command
@@ -237,7 +237,7 @@ class Supervisor:
         suspects = [
             (member.name, pid(member), member.running, has_data(member.data_dir))
             for member in self._members
-            if (is_refused(cluster, member) if member.running else not _was_only_killed(member))
+            if (cluster.is_refused(member) if member.running else not _was_only_killed(member))
         ]
         runs_again = any(member.running for member in cluster.named([path.stem for path in saved]))
         symptoms = suspects, saved, self._pids
@@ -246,7 +246,7 @@ class Supervisor:
         self._symptoms = symptoms
         self._problems = {}
         if suspects or saved or always:
-            found = cluster.diagnose()
+            found = diagnose(cluster)
             self._problems = found.problems
             serving = {answer.owner for answer in found.serving}
             with contextlib.suppress(OSError):  # the next diagnosis tries again

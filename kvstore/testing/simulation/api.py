@@ -18,8 +18,7 @@ from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.invariants import View
 from kvstore.testing.simulation.machines.aio import do_nothing
 from kvstore.testing.simulation.members import ENDPOINTS
-from kvstore.testing.simulation.process import Process, is_async
-from kvstore.testing.simulation.world import World
+from kvstore.testing.simulation.world import Process, World, is_async
 
 
 def _asks_for_faults[F: Callable[..., Any]](method: F) -> F:

@@ -24,8 +24,7 @@ from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.event_loop import running
 from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.machines.aio import succeed
-from kvstore.testing.simulation.process import Process
-from kvstore.testing.simulation.world import World
+from kvstore.testing.simulation.world import Process, World
 
 GAP_S: Final = 2.0
 """Mean time between the beginnings of two faults."""

@@ -1,6 +1,6 @@
-"""An event loop of a user's process.
+"""The event loops of a user's process, and the state that they share with its threads.
 
-Unlike a member's loop, it has the process's name, pid and random generator, for the sandbox.
+Unlike a member's loop, each has the process's name, pid and random generator, for the sandbox.
 """
 
 import asyncio
@@ -12,10 +12,10 @@ from asyncio import _get_running_loop
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
 from functools import partial
+from random import Random
 from typing import Any, Final
 
 from kvstore.testing.simulation import remains
-from kvstore.testing.simulation.incarnation import Incarnation
 from kvstore.testing.simulation.machines.aio import (
     SimEventLoop,
     SimFuture,
@@ -24,11 +24,14 @@ from kvstore.testing.simulation.machines.aio import (
     do_nothing,
 )
 from kvstore.testing.simulation.machines.loop import Loop
-from kvstore.testing.simulation.unretrieved import was_raised
+from kvstore.testing.simulation.machines.loop import Process as SchedulingState
+from kvstore.testing.simulation.unretrieved import Failures, was_raised
 
 FREE_ITERATIONS: Final = 100
 SPIN_S: Final = 0.001
 """Virtual pause after `FREE_ITERATIONS`, so that a polling task cannot starve other processes."""
+MAX_LATENESS_S: Final = 0.001
+"""Maximum random lateness of a timer, so that the seed orders timers that are due together."""
 MAX_CLEANUP_WAITS: Final = 100
 """Awaits allowed in a task's clean-up after the run. A task that needs more is abandoned."""
 
@@ -39,6 +42,97 @@ class SimulationError(AssertionError):
 
 class Escape(Exception):
     """Raised at a call that would leave the simulation. The run fails even if it is caught."""
+
+
+class Thread:
+    """The identity of a simulated thread.
+
+    Attributes:
+        number: its position in the order of creation; 0 for the main thread.
+        event_loop: the loop that the thread has passed to `asyncio.set_event_loop`.
+        thread_object: its `threading.Thread`, once the program has asked for that.
+        locals: maps the id of each `threading.local` to that object and this thread's attributes.
+    """
+
+    def __init__(self, incarnation: Incarnation, name: str) -> None:
+        self.incarnation = incarnation
+        self.name = name
+        self.number = incarnation.threads_made
+        incarnation.threads_made += 1
+        self.event_loop: Any = None
+        self.thread_object: Any = None
+        self.locals: dict[int, tuple[object, dict[str, Any]]] = {}
+
+
+class Incarnation:
+    """One run of a process, from its start until it exits or is killed.
+
+    A process that the test restarts is still the same `Process`, but has lost its memory. So
+    whatever the operating system would discard at an exit lives here.
+
+    Attributes:
+        process: the user's process that runs; None for the simulation's own loops.
+        scheduling: tells the simulation's event queue to defer this run's events during a pause,
+            and to drop them after its end.
+        random_source: the source of all its randomness, derived from the seed.
+        loops: its event loops that are open or still have tasks, oldest first.
+        greenlets: the live greenlets of its threads and blocked loops, as an ordered set.
+        failures: the exceptions of its tasks and futures that it has not retrieved.
+        run_in_greenlet: runs a loop's callbacks so that they can block; see `stalls`. None until
+            the process starts a thread.
+        killed: whether it was ended by force, so that none of its code may run again.
+        on_exit: callbacks that release what the kernel would release at exit.
+        on_teardown: callbacks that remove files and other leftovers when the simulation ends.
+    """
+
+    def __init__(self, world: Loop, name: str, pid: int) -> None:
+        self.process: object = None
+        self.scheduling = SchedulingState()
+        self.random_source = Random(f"{world.seed}/{name}/{pid}")
+        self.loops: list[ProgramLoop] = []
+        self.greenlets: dict[Any, None] = {}
+        self.failures = Failures(world)
+        self.threads_made = 0
+        self.main_thread = Thread(self, "MainThread")
+        self.run_in_greenlet: Callable[[ProgramLoop, Callable[[], None]], None] | None = None
+        self.killed = False
+        self.on_exit: list[Callable[[], None]] = []
+        self.on_teardown: list[Callable[[], None]] = []
+        self._singletons: dict[object, Any] = {}
+        self._last_timer_set_at = -1.0
+        self._timers_start_at = 0.0
+
+    def lateness_s(self, now: float) -> float:
+        """Return the random time to add to a timer that is set at `now`.
+
+        Timers of equal length must fire in the order in which they were set, as in asyncio. So all
+        timers of one instant start counting together, and never before those of an earlier instant.
+        """
+        if now != self._last_timer_set_at:
+            self._last_timer_set_at = now
+            drawn_start = now + self.random_source.random() * MAX_LATENESS_S
+            self._timers_start_at = max(self._timers_start_at, drawn_start)
+        return self._timers_start_at - now
+
+    def singleton[T](self, cls: Callable[[Incarnation], T]) -> T:
+        """Return this incarnation's only instance of a class, creating it on first use.
+
+        Other modules keep their state of a process this way, such as its open files and locks.
+        """
+        instance: T | None = self._singletons.get(cls)
+        if instance is None:
+            instance = cls(self)
+            self._singletons[cls] = instance
+        return instance
+
+    def tasks(self) -> list[Any]:
+        """Return the unfinished tasks of all its loops."""
+        return [task for loop in self.loops for task in loop.tasks]
+
+    def exit(self) -> None:
+        """Release the process's locks and files."""
+        for release in self.on_exit:
+            release()
 
 
 class _Future(SimFuture):

@@ -16,8 +16,13 @@ from typing import Any
 
 from kvstore.system.cpython import Function, Wrap
 from kvstore.testing.simulation import fibers, locks, patching
-from kvstore.testing.simulation.event_loop import ProgramLoop, RunEnded, running
-from kvstore.testing.simulation.incarnation import Incarnation, Thread
+from kvstore.testing.simulation.event_loop import (
+    Incarnation,
+    ProgramLoop,
+    RunEnded,
+    Thread,
+    running,
+)
 from kvstore.testing.simulation.patching import Patches, inside
 from kvstore.testing.simulation.unretrieved import FAULT_ERRORS
 

@@ -30,8 +30,7 @@ from kvstore.testing.simulation.event_loop import SimulationError, running
 from kvstore.testing.simulation.machines.node import Node
 from kvstore.testing.simulation.machines.rpc import Exchange
 from kvstore.testing.simulation.members import Member
-from kvstore.testing.simulation.process import Process
-from kvstore.testing.simulation.world import World
+from kvstore.testing.simulation.world import Process, World
 
 
 def _block(seconds: float, done: Callable[[], bool]) -> bool:

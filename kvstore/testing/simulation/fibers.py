@@ -14,13 +14,14 @@ from kvstore.client.runtime import Condition, Metadata, OnAbort, Work
 from kvstore.testing.simulation import stalls
 from kvstore.testing.simulation.escapes import refuse
 from kvstore.testing.simulation.event_loop import (
+    Incarnation,
     ProgramLoop,
     SimulationError,
+    Thread,
     current,
     current_greenlet,
     running,
 )
-from kvstore.testing.simulation.incarnation import Incarnation, Thread
 
 BLOCKING_WAIT_ERROR: Final = (
     "a blocking wait in a coroutine",

@@ -20,8 +20,7 @@ from typing import Any, Final
 from kvstore.system.cpython import Function
 from kvstore.system.files import HAS_OPEN_FILE_LOCKS, lock_range
 from kvstore.testing.simulation import patching
-from kvstore.testing.simulation.event_loop import running
-from kvstore.testing.simulation.incarnation import Incarnation
+from kvstore.testing.simulation.event_loop import Incarnation, running
 from kvstore.testing.simulation.patching import Patches, inside
 
 __tracebackhide__ = True

@@ -13,8 +13,7 @@ from typing import Any, Final
 
 from kvstore.system.cpython import Function
 from kvstore.testing.simulation import patching
-from kvstore.testing.simulation.event_loop import running
-from kvstore.testing.simulation.incarnation import Incarnation
+from kvstore.testing.simulation.event_loop import Incarnation, running
 from kvstore.testing.simulation.patching import Patches, inside
 
 _MULTICAST_BIT: Final = 1 << 40

@@ -18,8 +18,7 @@ from typing import Any, Final
 from kvstore.system.cpython import Function, replaced_attribute
 from kvstore.testing.simulation import fibers, stalls
 from kvstore.testing.simulation.escapes import refuse
-from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
-from kvstore.testing.simulation.incarnation import Incarnation, Thread
+from kvstore.testing.simulation.event_loop import Incarnation, ProgramLoop, Thread, current, running
 from kvstore.testing.simulation.machines.aio import succeed
 from kvstore.testing.simulation.patching import Patches, inside
 

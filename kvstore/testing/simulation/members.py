@@ -34,6 +34,7 @@ from kvstore.testing.simulation.machines.node import (
     Observer,
     bootstrapped,
 )
+from kvstore.testing.simulation.machines.outside import assemble
 from kvstore.testing.simulation.machines.random_config import RandomConfig
 from raft import Message
 
@@ -147,7 +148,16 @@ class Members(Observer):
             member_id = compute_member_id(urls, "sim")
             state = bootstrapped(_PEERS)
             node = Node(
-                name, member_id, loop, self.links, self, 0, state, pre_vote=True, around=_CONFIG
+                name,
+                member_id,
+                loop,
+                self.links,
+                self,
+                0,
+                state,
+                assemble=assemble,
+                pre_vote=True,
+                around=_CONFIG,
             )
             node.config = Config(
                 name=name,

@@ -46,8 +46,7 @@ from kvstore.testing.simulation import (
 )
 from kvstore.testing.simulation.channel import Channel
 from kvstore.testing.simulation.escapes import refuse
-from kvstore.testing.simulation.event_loop import ProgramLoop, current, running
-from kvstore.testing.simulation.incarnation import Thread
+from kvstore.testing.simulation.event_loop import ProgramLoop, Thread, current, running
 from kvstore.testing.simulation.patching import inside
 
 __tracebackhide__ = True

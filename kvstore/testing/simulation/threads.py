@@ -10,8 +10,7 @@ from typing import Any, Final
 from kvstore.system.cpython import Function, attribute_setters, mutable
 from kvstore.testing.simulation import fibers, patching
 from kvstore.testing.simulation.escapes import importing
-from kvstore.testing.simulation.event_loop import current, running
-from kvstore.testing.simulation.incarnation import Thread
+from kvstore.testing.simulation.event_loop import Thread, current, running
 from kvstore.testing.simulation.patching import Patches, inside
 
 THREADS_PER_PID: Final = 1 << 20

@@ -33,10 +33,9 @@ from kvstore.testing.simulation.control import WithoutFaults
 from kvstore.testing.simulation.event_loop import SimulationError
 from kvstore.testing.simulation.faults import SimulatedCluster
 from kvstore.testing.simulation.members import ENDPOINTS
-from kvstore.testing.simulation.process import Process
 from kvstore.testing.simulation.sandbox import Sandbox
 from kvstore.testing.simulation.watchdog import Watchdog, stacks
-from kvstore.testing.simulation.world import World
+from kvstore.testing.simulation.world import Process, World
 
 COLLECT_S: Final = 60.0
 """Virtual time between explicit garbage collections. Automatic ones would be nondeterministic."""

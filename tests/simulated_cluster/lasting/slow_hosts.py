@@ -15,9 +15,8 @@ from contextlib import contextmanager
 from typing import Any, Final, cast
 from unittest.mock import patch
 
-from jepsen.simulator.operator_errors.host import Host
+from jepsen.simulator.operator_errors.host import Host, Start
 from jepsen.simulator.operator_errors.network import Hosts
-from jepsen.simulator.operator_errors.start import Start
 from kvstore.server.bootstrap.datadir import State
 from kvstore.server.storage.wal.log import Wal
 from kvstore.testing.simulation.machines.streams import RETRANSMIT_S
@@ -94,7 +93,7 @@ class SlowHost(Host):
         return self.aio.create_task(delayed_result())
 
 
-class SlowHosts(Hosts):
+class SlowHosts(Hosts[Host]):
     """All hosts of a run, and the TCP connections between them."""
 
     syncs = 0

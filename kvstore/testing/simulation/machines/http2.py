@@ -5,15 +5,13 @@ protocol error. Packets are ordered and delayed, and may be split anywhere. A cl
 one connection to each incarnation of a member.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 from urllib.parse import unquote
 
 import h2.config
@@ -28,6 +26,7 @@ from kvstore.server.client_port.messages import PREFIX_BYTES, framed
 from kvstore.server.client_port.protocols import Http2Protocol
 from kvstore.server.http2.frames import GOAWAY, HEAD_BYTES, MAX_STREAM, read_head
 from kvstore.testing.simulation.machines.loop import Loop, Violation
+from kvstore.testing.simulation.machines.machine import Machine
 from kvstore.testing.simulation.machines.rpc import (
     DELAY_S,
     LOST,
@@ -36,12 +35,17 @@ from kvstore.testing.simulation.machines.rpc import (
     ResponseReader,
 )
 
-if TYPE_CHECKING:
-    from kvstore.testing.simulation.machines.node import Node
-
 WINDOWS: Final = (100, 5_000, 65_535, 1 << 20)
 """Initial stream window sizes for flow control. Each connection picks one at random."""
 CONNECTION_WINDOW: Final = 1 << 24
+
+
+class Http2Machine(Machine):
+    """A machine whose server also accepts HTTP/2 connections."""
+
+    door: ListeningSocket
+    """Replaced at each start."""
+    connections: list[Connection]
 
 
 class Direction:
@@ -102,7 +106,7 @@ class ListeningSocket:
 class Socket(asyncio.Transport):
     """The member's end of a connection."""
 
-    def __init__(self, connection: Connection, node: Node) -> None:
+    def __init__(self, connection: Connection, node: Http2Machine) -> None:
         super().__init__({"peername": ("client", 0)})
         self._connection = connection
         self._node = node
@@ -167,7 +171,7 @@ class Socket(asyncio.Transport):
         return self._buffered
 
     def write(self, data: Any) -> None:
-        self._node.machine.handle(len(data))
+        self._node.handle(len(data))
         self._buffered += len(data)
         if self._buffered > self._high_water and not self._is_writing_paused:
             self._is_writing_paused = True
@@ -207,7 +211,7 @@ class Connection:
         over: whether it is closed to new calls.
     """
 
-    def __init__(self, loop: Loop, node: Node, client: str) -> None:
+    def __init__(self, loop: Loop, node: Http2Machine, client: str) -> None:
         self.client = client
         self.over = False
         self.to_client = Direction(loop, f"{node.name}>{client} bytes")
@@ -350,7 +354,7 @@ class ClientCall(ResponseReader):
     def __init__(
         self,
         loop: Loop,
-        node: Node,
+        node: Http2Machine,
         path: str,
         client: str,
         *,

@@ -1,68 +1,89 @@
-"""Models the time and memory that data costs a simulated member.
+"""The part of a simulated member that its connections and its processor see.
 
-A run is small, so its machines are slow: a hundred kilobytes stand for the gigabytes of a real
-store. The trade-off: bytes alone count, not the number of keys.
+It also models the time that data costs. A run is small, so its machines are slow: a hundred
+kilobytes stand for the gigabytes of a real store. The trade-off: bytes alone count, not the number
+of keys.
 """
 
-from __future__ import annotations
-
+import asyncio
 import math
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable
+from typing import Any, Final, Protocol
 
-from kvstore.server.storage.backend.contract import TABLES
-
-if TYPE_CHECKING:
-    from kvstore.testing.simulation.machines.node import Node
+from kvstore.server.main.assembly import Parts
+from kvstore.server.main.process import Server
+from kvstore.testing.simulation.machines.aio import new_event_loop
+from kvstore.testing.simulation.machines.loop import Loop, Process
+from kvstore.testing.simulation.machines.network import Network
+from kvstore.testing.simulation.machines.random_config import RandomConfig
 
 MIN_PAUSE_S: Final = 0.0005
 """The shortest pause of a process. Shorter work accumulates until it adds up to this."""
 
 
+class OpenCall(Protocol):
+    """A client's call that a machine is serving; see `rpc.Exchange`."""
+
+    work: asyncio.Future[Any] | None
+    unread_bytes: int
+
+    def died(self) -> None: ...
+
+
 class Machine:
-    def __init__(self, node: Node) -> None:
-        self._node = node
-        self._config = node.around
+    """A machine that runs at most one server process. A subclass starts and ends that process."""
+
+    # These are replaced at each start.
+    parts: Parts
+    server: Server
+
+    def __init__(
+        self,
+        name: str,
+        machine_id: int,
+        loop: Loop,
+        network: Network,
+        around: RandomConfig,
+        count: Callable[[str], None],
+    ) -> None:
+        """Args:
+        machine_id: its address in `network`.
+        count: counts a notable event for the run's statistics.
+        """
+        self.name = name
+        self.id = machine_id
+        self.loop = loop
+        self.network = network
+        self.around = around
+        self.count = count
+        self.process = Process()
+        self.aio = new_event_loop(loop, self.process, name)
+        self.up = False
+        """Whether its process has started, and listens."""
+        self.stopping = False
+        """Whether a graceful shutdown is in progress."""
+        self.calls: dict[OpenCall, None] = {}
+        """The open calls of clients that bypass HTTP/2."""
         self._unbilled_s = 0.0
 
-    # Time.
+    @property
+    def serves(self) -> bool:
+        return self.up and self.server.serving
+
+    @property
+    def paused(self) -> bool:
+        """Whether the process is stopped, or busy."""
+        return self.process.paused_until > self.loop.now
+
+    def enter[T](self, work: Callable[[], T]) -> T:
+        return self.aio.enter(work)
 
     def handle(self, size: int) -> None:
         """Keep the process busy for as long as it takes to apply or to answer `size` bytes."""
-        if self._config.handled_bytes_per_s == math.inf:
+        if self.around.handled_bytes_per_s == math.inf:
             return
-        self._unbilled_s += size / self._config.handled_bytes_per_s
+        self._unbilled_s += size / self.around.handled_bytes_per_s
         if self._unbilled_s >= MIN_PAUSE_S:
-            process = self._node.process
-            process.paused_until = max(process.paused_until, self._node.loop.now) + self._unbilled_s
+            process = self.process
+            process.paused_until = max(process.paused_until, self.loop.now) + self._unbilled_s
             self._unbilled_s = 0.0
-
-    def copy_s(self) -> float:
-        """Return the seconds that it takes to copy the whole backend."""
-        if self._config.copied_bytes_per_s == math.inf:
-            return 0.0
-        backend = self._node.backend
-        pairs = (pair for table in TABLES for pair in backend.scan(table, b"", None))
-        return sum(len(key) + len(value) for key, value in pairs) / self._config.copied_bytes_per_s
-
-    def thread_s(self) -> float:
-        """Return the mean duration of the backend thread's next job, a commit or a copy."""
-        written_s = self._node.backend.uncommitted_bytes / self._config.handled_bytes_per_s
-        copying = self._node.parts.defragmenter.running
-        return self._node.commit_s + written_s + (self.copy_s() if copying else 0.0)
-
-    # Memory.
-
-    def buffered_bytes(self) -> int:
-        """Return the size of uncommitted writes, and of unsent messages, events and responses."""
-        node = self._node
-        streams = node.network.streams
-        messages = streams.waiting_bytes(node) if streams is not None else 0
-        events = sum(stream.queued_bytes for stream in node.hub.streams)
-        responses = sum(exchange.unread_bytes for exchange in node.calls)
-        responses += sum(c.socket.waiting_bytes for c in node.connections if c.socket is not None)
-        return node.backend.uncommitted_bytes + messages + events + responses
-
-    def held_bytes(self) -> int:
-        """Return the size of the in-memory Raft log plus `buffered_bytes`."""
-        log = self._node.member.raft.log
-        return log.bytes_after(log.snapshot_index) + self.buffered_bytes()

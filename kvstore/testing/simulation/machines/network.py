@@ -14,7 +14,6 @@ from kvstore.server.peer.codec import FrameReader, decode_message, encode_messag
 from kvstore.server.peer.handshake import Standing
 from kvstore.server.peer.snapshots import Chunks
 from kvstore.testing.simulation.machines.loop import Loop
-from kvstore.testing.simulation.machines.streams import Streams
 from raft import Message, MessageKind
 
 HELD_GAP_S = 0.0005
@@ -56,8 +55,6 @@ class Network:
         """Probability that a message arrives much later than its successors."""
         self.delay_s = 0.002
         """The mean random delay of a message, on top of its link's base latency."""
-        self.streams: Streams | None = None
-        """The simulated TCP connections, or None if each message is delivered independently."""
         self._loop = loop
         self._distance_s = distance_s
         self._distances: dict[tuple[int, int], float] = {}

@@ -4,6 +4,7 @@ A crash loses all state except `disk` (the log), the backend's last commit, its 
 snapshots) and its `identity_file`.
 """
 
+import math
 from collections.abc import Callable, Coroutine, Mapping
 from dataclasses import replace
 from functools import partial
@@ -24,7 +25,6 @@ from kvstore.server.config.config import (
 )
 from kvstore.server.config.features import COMPACT_HASH_CHECK, DEFAULT_GATES, LEASE_CHECKPOINT
 from kvstore.server.lease.lessor import Lessor
-from kvstore.server.main.assembly import Parts
 from kvstore.server.main.process import Server
 from kvstore.server.membership.cluster import Cluster
 from kvstore.server.mvcc.store import Event, Store
@@ -39,7 +39,7 @@ from kvstore.server.node.retirement import Retirement
 from kvstore.server.peer.handshake import Standing
 from kvstore.server.peer.snapshots import Chunks
 from kvstore.server.peer.transport import PeerHandler
-from kvstore.server.storage.backend.contract import store_format
+from kvstore.server.storage.backend.contract import TABLES, store_format
 from kvstore.server.storage.backend.memory import MemoryBackend
 from kvstore.server.storage.errors import StorageError
 from kvstore.server.storage.wal.log import Batch
@@ -48,14 +48,15 @@ from kvstore.server.watch.hub import WatchHub
 from kvstore.testing.simulation.machines.aio import SimThread, do_nothing, new_event_loop
 from kvstore.testing.simulation.machines.disk import Disk, DiskFailed, DiskWriter
 from kvstore.testing.simulation.machines.files import FileBackend, FileDisk, StoredFiles
-from kvstore.testing.simulation.machines.http2 import Connection, ListeningSocket
+from kvstore.testing.simulation.machines.http2 import Http2Machine, ListeningSocket
 from kvstore.testing.simulation.machines.identity import IdentityFile
-from kvstore.testing.simulation.machines.loop import Loop, Process, Violation
-from kvstore.testing.simulation.machines.machine import Machine
+from kvstore.testing.simulation.machines.loop import Loop, Violation
 from kvstore.testing.simulation.machines.network import Network, OnResponse
-from kvstore.testing.simulation.machines.outside import SimOutside, assemble
+from kvstore.testing.simulation.machines.processor import Processor
 from kvstore.testing.simulation.machines.random_config import TICK_S, RandomConfig
-from kvstore.testing.simulation.machines.rpc import Exchange, SimPort
+from kvstore.testing.simulation.machines.rpc import SimPort
+from kvstore.testing.simulation.machines.streams import Streams
+from kvstore.testing.simulation.machines.transport import SimTransport
 from raft import Message, SnapshotMeta
 
 ELECTION_TICKS = 10
@@ -74,7 +75,6 @@ REAL_HASH_CHECK_S = 60.0
 REAL_CORRUPT_CHECK_S = 3600.0
 """Interval of the periodic corruption check."""
 SNAP_DIR = Path("snap")
-DEFAULT_CONFIG = RandomConfig()
 
 
 class Observer:
@@ -136,13 +136,11 @@ def joining(cluster: Cluster) -> tuple[MemoryBackend, LogState]:
     return backend, LogState()
 
 
-class Node:
+class Node(Http2Machine):
     """A member and the machine it runs on."""
 
     # These are replaced at each start.
-    outside: SimOutside
-    parts: Parts
-    server: Server
+    processor: Processor
     thread: SimThread
     writer: DiskWriter
 
@@ -157,14 +155,19 @@ class Node:
         state: tuple[MemoryBackend, LogState],
         folder: Path | None = None,
         *,
+        assemble: Callable[[Node, datadir.State], Server],
         pre_vote: bool,
-        around: RandomConfig = DEFAULT_CONFIG,
+        around: RandomConfig,
+        streams: Streams | None = None,
     ) -> None:
         """Args:
         snapshot_count: applied entries between two compactions of the log.
         state: see `bootstrapped` and `joining`.
         folder: the directory for real files, or None to use the in-memory models.
+        assemble: builds the server at each start; see `outside.assemble`.
+        streams: the TCP connections to its peers, or None to send each message independently.
         """
+        super().__init__(name, member_id, loop, network, around, observer.count)
         tick_ms = round(1000 * around.tick_s * loop.random.uniform(0.97, 1.03))
         self.limits = Limits(
             request_timeout_s=REQUEST_TIMEOUT_S * around.slower,
@@ -200,17 +203,11 @@ class Node:
                     (AutoCompaction(PERIODIC, 3600.0), AutoCompaction(REVISION, 1000))
                 ),
             )
-        self.name = name
-        self.id = member_id
-        self.loop = loop
-        self.network = network
         self.observer = observer
-        self.around = around
-        self.machine = Machine(self)
+        self.streams = streams
+        self._assemble = assemble
         self.writing = 0
         """The log index of the entry whose watch events are being published."""
-        self.process = Process()
-        self.up = False
         self.gone = False
         """Whether the member is down for good, because it was removed or its machine has failed."""
         self.joins = False
@@ -219,11 +216,9 @@ class Node:
         """Whether the current incarnation has published its name and URLs to the cluster."""
         self.has_served = False
         """Whether any incarnation has served clients."""
-        self.stopping = False
-        """Whether a graceful shutdown is in progress; see `terminate`."""
         self.commit_s = COMMIT_S
         self.stalls_until = 0.0
-        """Until this time, `processor` may stall the applying of entries and the watch fan-out."""
+        """Until this time, the applying of entries and the watch fan-out may stall."""
         content, log_start = state
         self.backend: MemoryBackend | FileBackend = content
         self.snap_dir = SNAP_DIR
@@ -235,11 +230,7 @@ class Node:
             self.backend = FileBackend.create(self.snap_dir, content)
         tokens = Random(f"{loop.seed}/{name} tokens")
         self.identity_file = IdentityFile(name, member_id, tokens, founder=log_start.last_index > 0)
-        self.aio = new_event_loop(loop, self.process, name)
-        self.calls: dict[Exchange, None] = {}
-        """The open calls of clients that bypass HTTP/2."""
-        self.connections: list[Connection] = []
-        """Connections of clients that speak HTTP/2."""
+        self.connections = []
         self.door = ListeningSocket()
         self.receiving: list[Callable[[bool], None]] = []
         """The completion callbacks of the snapshots that are being received."""
@@ -293,7 +284,7 @@ class Node:
 
     @property
     def serves(self) -> bool:
-        return self.up and self.server.serving and self.retirement.serves(self.loop.now)
+        return super().serves and self.retirement.serves(self.loop.now)
 
     @property
     def serves_all(self) -> bool:
@@ -304,11 +295,6 @@ class Node:
     def min_ttl_s(self) -> int:
         """The minimum lease TTL: 1.5 election timeouts, rounded up (conformance item LSE-01)."""
         return -(-3 * self.config.election_ms // 2000)
-
-    @property
-    def paused(self) -> bool:
-        """Whether the process is stopped, or busy."""
-        return self.process.paused_until > self.loop.now
 
     # Starting and stopping.
 
@@ -346,12 +332,12 @@ class Node:
         )
         self.aio = new_event_loop(self.loop, self.process, self.name)
         self.aio.read_bytes_per_s = self.around.copied_bytes_per_s
-        self.thread = SimThread(self.loop, self.process, self.name, self.machine.thread_s)
+        self.thread = SimThread(self.loop, self.process, self.name, self.thread_s)
         self.enter(lambda: self._begin(state))
 
     def _begin(self, state: datadir.State) -> None:
-        self.outside = SimOutside(self)
-        self.server = assemble(self, state, self.outside)
+        self.processor = Processor(self)
+        self.server = self._assemble(self, state)
         self.parts = self.server.parts
         self.door = ListeningSocket()
         listener = Listener(self.parts.sites.clients, cast(Any, self.door), self.parts.coalescer)
@@ -361,7 +347,8 @@ class Node:
         self.observer.started(self)
         self.aio.create_task(self._serve(listener))
         self.aio.create_task(self._end_when_stopping())
-        self.outside.begin()
+        if isinstance(self.parts.transport, SimTransport):  # the real transport dials by itself
+            self.aio.create_task(self.parts.transport.dial_forever())
 
     async def _serve(self, listener: Listener) -> None:
         await self.server.join()
@@ -383,9 +370,6 @@ class Node:
         self.observer.count(f"removed member stopped ({'applied' if applied else 'told'})")
         self.gone = True
         self.crash()
-
-    def enter[T](self, work: Callable[[], T]) -> T:
-        return self.aio.enter(work)
 
     def propose(self, kind: Kind, body: bytes, done: Callable[[Result], None]) -> None:
         """Propose a request as the server itself rather than as a user. Raises EtcdError."""
@@ -421,10 +405,10 @@ class Node:
 
     def crash(self) -> None:
         """Kill the process, losing all state that is not durable. Writes in flight may persist."""
-        self.outside.processor.note("crash")
+        self.processor.note("crash")
         self.up = self.stopping = False
-        if self.network.streams is not None:
-            self.network.streams.died(self)
+        if self.streams is not None:
+            self.streams.died(self)
         self.process.incarnation += 1
         self.process.paused_until = 0.0
         self.writer.crash()
@@ -462,6 +446,35 @@ class Node:
 
     def resume(self) -> None:
         self.loop.resume(self.process)
+
+    # The time and memory that its data costs.
+
+    def copy_s(self) -> float:
+        """Return the seconds that it takes to copy the whole backend."""
+        if self.around.copied_bytes_per_s == math.inf:
+            return 0.0
+        backend = self.backend
+        pairs = (pair for table in TABLES for pair in backend.scan(table, b"", None))
+        return sum(len(key) + len(value) for key, value in pairs) / self.around.copied_bytes_per_s
+
+    def thread_s(self) -> float:
+        """Return the mean duration of the backend thread's next job, a commit or a copy."""
+        written_s = self.backend.uncommitted_bytes / self.around.handled_bytes_per_s
+        copying = self.parts.defragmenter.running
+        return self.commit_s + written_s + (self.copy_s() if copying else 0.0)
+
+    def buffered_bytes(self) -> int:
+        """Return the size of uncommitted writes, and of unsent messages, events and responses."""
+        messages = self.streams.waiting_bytes(self) if self.streams is not None else 0
+        events = sum(stream.queued_bytes for stream in self.hub.streams)
+        responses = sum(exchange.unread_bytes for exchange in self.calls)
+        responses += sum(c.socket.waiting_bytes for c in self.connections if c.socket is not None)
+        return self.backend.uncommitted_bytes + messages + events + responses
+
+    def held_bytes(self) -> int:
+        """Return the size of the in-memory Raft log plus `buffered_bytes`."""
+        log = self.member.raft.log
+        return log.bytes_after(log.snapshot_index) + self.buffered_bytes()
 
     # The `Endpoint` interface.
 

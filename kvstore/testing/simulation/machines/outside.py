@@ -4,14 +4,12 @@ Everything else is the server's own code: its assembly, its background tasks, it
 calls.
 """
 
-from __future__ import annotations
-
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Executor
 from dataclasses import replace
 from functools import cache, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, cast
+from typing import Any, Final, cast
 
 from kvstore.server.apply.operations import Response
 from kvstore.server.auth.passwords import is_correct
@@ -21,17 +19,20 @@ from kvstore.server.main.assembly import Parts, Sizes
 from kvstore.server.main.process import Server
 from kvstore.server.main.wiring import PeerEvents
 from kvstore.server.mvcc.store import Changes
-from kvstore.server.peer.streams import Incoming
 from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.storage.wal.log import Batch
 from kvstore.testing.simulation.machines.disk import DiskFailed, DiskWriter
 from kvstore.testing.simulation.machines.loop import Violation
-from kvstore.testing.simulation.machines.processor import Processor
+from kvstore.testing.simulation.machines.node import Node
 from kvstore.testing.simulation.machines.transport import SimTransport
 
-if TYPE_CHECKING:
-    from kvstore.testing.simulation.machines.node import Node
-
+ITERATION_S: Final = 0.0001
+"""The virtual time between two iterations of the event loop."""
+ENTRY_STALL_SHARE: Final = 0.15
+FAN_OUT_STALL_SHARE: Final = 0.03
+"""The probability of a stall between two steps, while faults are active."""
+STALL_S: Final = 0.02
+"""Mean length of a stall."""
 CHECKPOINT_INTERVAL_S = 0.5
 """The interval between lease checkpoints. It is short, so that most leases get one."""
 WATCH_QUEUE = 4
@@ -45,19 +46,31 @@ class SimOutside:
 
     def __init__(self, node: Node) -> None:
         self.random = node.loop.random
-        self.processor = Processor(node)
         self._node = node
-        self._transport: PeerTransport
+        self._processor = node.processor
 
     def processor_time(self) -> float:
-        return self.processor.spent_s
+        return self._processor.spent_s
 
     def next_iteration(self, work: Callable[[], None]) -> None:
         # A real event loop polls sockets and timers every iteration; this one only if time passes.
         # Input that arrives while the process is busy comes first.
         node = self._node
         busy_s = max(node.process.paused_until - node.loop.now, 0.0)
-        node.aio.call_later(busy_s + self.processor.pause_s(), work)
+        node.aio.call_later(busy_s + self._pause_s(), work)
+
+    def _pause_s(self) -> float:
+        """Return the time until the next iteration."""
+        node = self._node
+        half_written = self._processor.half_written
+        if half_written and (hold_s := node.on_half_applied()):
+            return hold_s
+        if (half_written or self._processor.fanning_out) and node.loop.now < node.stalls_until:
+            random = node.loop.random
+            if random.random() < (ENTRY_STALL_SHARE if half_written else FAN_OUT_STALL_SHARE):
+                node.observer.stalled(node)
+                return random.expovariate(1 / STALL_S)
+        return ITERATION_S
 
     def log_writer(
         self, persisted: Callable[[int], None], observe: Callable[[int, float, float], None]
@@ -75,17 +88,14 @@ class SimOutside:
 
     def transport(self, state: State) -> PeerTransport:
         node = self._node
-        streams = self._node.network.streams
-        if streams is None:
-            self._transport = SimTransport(node, state.cluster.cluster_id)
-        else:
-            self._transport = PeerTransport(
-                state.cluster.cluster_id,
-                state.member_id,
-                own_urls=(f"http://{node.name}",),
-                connect=partial(streams.connect, node),
-            )
-        return self._transport
+        if node.streams is None:
+            return SimTransport(node, state.cluster.cluster_id)
+        return PeerTransport(
+            state.cluster.cluster_id,
+            state.member_id,
+            own_urls=(f"http://{node.name}",),
+            connect=partial(node.streams.connect, node),
+        )
 
     def backend_thread(self) -> Executor:
         return self._node.thread
@@ -100,23 +110,15 @@ class SimOutside:
         else:
             self._node.loop.fail(error)
 
-    def begin(self) -> None:
-        """Start dialing peers. Only `SimTransport` needs this; the real transport dials itself."""
-        if isinstance(self._transport, SimTransport):
-            self._node.aio.create_task(self._transport.dial_forever())
 
-    def accept_peer(self) -> Incoming:
-        return Incoming(self._transport)
-
-
-def assemble(node: Node, state: State, outside: SimOutside) -> Server:
+def assemble(node: Node, state: State) -> Server:
     """Build the server with small limits, and hook it up to the node's observer."""
     sizes = Sizes(watch_queue=WATCH_QUEUE, slice_keys=node.around.slice_keys)
     if not node.around.unhurried:
         sizes = replace(sizes, checkpoint_interval_s=CHECKPOINT_INTERVAL_S)
     if node.around.real_sizes:
         sizes = Sizes()
-    parts = Parts(node.config, state, outside, node.limits, sizes)
+    parts = Parts(node.config, state, SimOutside(node), node.limits, sizes)
     server = Server(parts)
     raft = parts.member.raft
     raft.config = replace(raft.config, max_message_bytes=node.around.message_bytes)
@@ -132,7 +134,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Server:
         for revision, events in enumerate(changes, first):
             node.writing = indexes.pop(revision, parts.member.applied_index)
             node.observer.published(node, revision, events)
-            node.machine.handle(sum(len(key) + len(stored) for _, key, stored, *_ in events))
+            node.handle(sum(len(key) + len(stored) for _, key, stored, *_ in events))
         publish(first, changes)
 
     def begin(original: Callable[..., int], *puts: Any) -> int:
@@ -153,7 +155,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Server:
         )
         _check_leases(node, parts)
         installed()
-        node.busy(node.machine.copy_s())
+        node.busy(node.copy_s())
 
     def gone(peer: int) -> None:
         node.observer.gone(node, peer)
@@ -168,7 +170,7 @@ def assemble(node: Node, state: State, outside: SimOutside) -> Server:
     parts.member.machine.on_applied = on_applied
     parts.snapshots.on_installed = on_installed
     parts.router.on_failure = node.loop.fail
-    outside.processor.meter(parts)
+    node.processor.meter(parts)
     _follow_identities(node, parts)
     if node.around.users:
         _follow_users(node, parts)

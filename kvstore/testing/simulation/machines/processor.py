@@ -8,11 +8,9 @@ This time uses up budgets, but does not block the process; `machine` does that. 
 and faults arrive between two steps of an entry, as with a large real entry.
 """
 
-from __future__ import annotations
-
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 from kvstore.server.apply.operations import Pieces, Response
 from kvstore.server.main.assembly import Parts
@@ -21,18 +19,8 @@ from kvstore.server.node.state_machine import Handler
 from kvstore.server.scheduling.scheduler import BUDGET_S, Job, Work
 from kvstore.server.services.reader import Read
 from kvstore.testing.simulation.machines.loop import Violation
+from kvstore.testing.simulation.machines.machine import Machine
 
-if TYPE_CHECKING:
-    from kvstore.testing.simulation.machines.node import Node
-
-
-ITERATION_S: Final = 0.0001
-"""The virtual time between two iterations of the event loop."""
-ENTRY_STALL_SHARE: Final = 0.15
-FAN_OUT_STALL_SHARE: Final = 0.03
-"""The probability of a stall between two steps, while faults are active."""
-STALL_S: Final = 0.02
-"""Mean length of a stall."""
 EXTRA_STEPS: Final = 2 * (len(Work) + 1)
 """Steps by which an event may exceed the budget, since steps cannot be preempted. Each work class
 may begin two steps after its share is used up: for an old and a new job, or for an entry and its
@@ -54,7 +42,7 @@ class Processor:
         spent_s: time used so far.
     """
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: Machine) -> None:
         self.spent_s = 0.0
         self._node = node
         self._step_s = node.around.step_s
@@ -68,21 +56,10 @@ class Processor:
         self._budget_renewed = True
         self._is_only_input = node.loop.random.random() < 0.5
         """Whether the scheduler treats every event as the only input of its loop iteration."""
-        self._half_written = False
+        self.half_written = False
         """Whether an entry has written something and is not finished."""
-        self._fanning_out = False
-
-    def pause_s(self) -> float:
-        """Return the time until the next iteration."""
-        node = self._node
-        if self._half_written and (hold_s := node.on_half_applied()):
-            return hold_s
-        if (self._half_written or self._fanning_out) and node.loop.now < node.stalls_until:
-            random = node.loop.random
-            if random.random() < (ENTRY_STALL_SHARE if self._half_written else FAN_OUT_STALL_SHARE):
-                node.observer.stalled(node)
-                return random.expovariate(1 / STALL_S)
-        return ITERATION_S
+        self.fanning_out = False
+        """Whether events are being queued for the watchers."""
 
     def slow_step(self, seconds: float) -> None:
         """Spend time on a step that is longer than all others."""
@@ -143,7 +120,7 @@ class Processor:
         """Run the steps of an entry. A step that writes too many keys costs more."""
         node = self._node
         paused = False
-        backend = node.backend
+        backend = node.parts.state.backend
         max_writes = 2 * node.around.slice_keys
         try:
             while True:
@@ -155,25 +132,25 @@ class Processor:
                     return outcome
                 finally:
                     written = backend.pending_ops - before
-                    self._half_written |= written > 0
+                    self.half_written |= written > 0
                     self._spend(max(written / max_writes, 1.0))
                 event = node.loop.events
                 yield
-                if node.loop.events != event and self._half_written and not paused:
+                if node.loop.events != event and self.half_written and not paused:
                     paused = True
-                    node.observer.count("entry paused half applied")
+                    node.count("entry paused half applied")
         finally:
-            self._half_written = False
+            self.half_written = False
             steps.close()
 
     def _fan_out(self, publish: Callable[[], Iterable[None]]) -> Steps[None]:
-        self._fanning_out = True
+        self.fanning_out = True
         try:
             for _ in publish():
                 self._spend()
                 yield
         finally:
-            self._fanning_out = False
+            self.fanning_out = False
 
     def _call(self, call: Callable[..., None], *arguments: Any, **options: Any) -> None:
         call(*arguments, **options)
@@ -185,12 +162,12 @@ class Processor:
 
     def _read[T](self, begin: Callable[[], Steps[T]]) -> Steps[T]:
         self._spend()
-        if self._half_written:
-            self._node.observer.count("read beside a half applied entry")
+        if self.half_written:
+            self._node.count("read beside a half applied entry")
         return (yield from begin())
 
     def _submit(self, submit: Callable[..., None], work: Work, job: Job, **options: bool) -> None:
-        self._node.observer.count(_DEFERRED_COUNTERS[work])
+        self._node.count(_DEFERRED_COUNTERS[work])
         submit(work, partial(self._job, job) if work >= Work.WATCHES else job, **options)
 
     def _job(self, job: Job) -> bool:
@@ -202,8 +179,8 @@ class Processor:
 
     def note(self, what: str) -> None:
         """Count an event if it happens while an entry is half applied."""
-        if self._half_written:
-            self._node.observer.count(f"{what} in a half applied entry")
+        if self.half_written:
+            self._node.count(f"{what} in a half applied entry")
 
     def _count_and_call(self, what: str, method: Callable[..., None], *arguments: Any) -> None:
         self.note(what)
@@ -211,7 +188,7 @@ class Processor:
 
     def _begin_commit[T](self, begin_commit: Callable[[], T]) -> T:
         """Fail if half an entry is committed: restarts, snapshots and backups would see it."""
-        if self._half_written:
+        if self.half_written:
             self._node.loop.fail(Violation(f"{self._node.name} commits half an entry"))
         return begin_commit()
 

@@ -5,14 +5,12 @@ client does not read, and the connection ends when the member dies. The real rou
 deadlines, half-closes, cancellations and statuses are the server's own.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from kvstore.api.errors import Code, Status
 from kvstore.server.client_port.calls import Plan
@@ -20,9 +18,7 @@ from kvstore.server.client_port.messages import unframed
 from kvstore.server.http2.sending import INITIAL_WINDOW, Producer
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.testing.simulation.machines.loop import Loop
-
-if TYPE_CHECKING:
-    from kvstore.testing.simulation.machines.node import Node
+from kvstore.testing.simulation.machines.machine import Machine, OpenCall
 
 DELAY_S = 0.001
 """Mean latency between a client and a member."""
@@ -126,7 +122,7 @@ class Exchange(ResponseReader):
     def __init__(
         self,
         loop: Loop,
-        node: Node,
+        node: Machine,
         path: str,
         client: str,
         *,
@@ -188,7 +184,7 @@ class Exchange(ResponseReader):
             if loop.random.random() >= SPLIT_PROBABILITY:
                 self._request.append(work)
                 return
-            self._node.observer.count("request in parts")
+            self._node.count("request in parts")
         packet = self._request = [work]
         self._request_at = loop.now
         delay = loop.random.expovariate(1 / DELAY_S)
@@ -319,7 +315,7 @@ class Exchange(ResponseReader):
         self._in_flight += 1
         size = sum(map(len, messages))
         self.unread_bytes += size
-        self._node.machine.handle(size)
+        self._node.handle(size)
         batch = (messages, status, size)
         if self._response_at == self._loop.now:
             self._response.append(batch)
@@ -351,7 +347,7 @@ class Exchange(ResponseReader):
 class SimPort:
     """Stands in for the client listener at shutdown, so that the server can drain its calls."""
 
-    def __init__(self, calls: Mapping[Exchange, None]) -> None:
+    def __init__(self, calls: Mapping[OpenCall, None]) -> None:
         self._calls = calls
 
     async def refuse(self) -> None:

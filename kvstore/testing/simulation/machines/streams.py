@@ -6,28 +6,23 @@ crash, the receiver has only a prefix of the bytes, and may notice the end late.
 connection can arrive while a new connection is in use.
 """
 
-from __future__ import annotations
-
 import asyncio
 import socket
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from types import SimpleNamespace
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import Any, Final, cast
 
 from kvstore.server.peer.dial import NobodyListens
-from kvstore.server.peer.streams import Connection
+from kvstore.server.peer.streams import Connection, Incoming
 from kvstore.server.peer.transport import MAX_BUFFERED_BYTES
 from kvstore.server.sockets import PEER_TIMEOUT_S
 from kvstore.server.storage.errors import CodecError
 from kvstore.testing.simulation.machines.loop import Loop, Violation
+from kvstore.testing.simulation.machines.machine import Machine
+from kvstore.testing.simulation.machines.network import Network
 from kvstore.testing.simulation.machines.random_config import RandomConfig
-
-if TYPE_CHECKING:
-    from kvstore.testing.simulation.machines.network import Network
-    from kvstore.testing.simulation.machines.node import Node
-
 
 RETRANSMIT_S: Final = 0.2
 """The initial retransmission timeout. It doubles with each attempt."""
@@ -48,7 +43,9 @@ class End(asyncio.Transport):
 
     other: End
 
-    def __init__(self, streams: Streams, node: Node, peer: Node, protocol: asyncio.Protocol | None):
+    def __init__(
+        self, streams: Streams, node: Machine, peer: Machine, protocol: asyncio.Protocol | None
+    ):
         """Args: protocol: None until its member knows of the connection."""
         super().__init__()
         self.node = node
@@ -259,7 +256,7 @@ class Streams:
         )
 
     async def connect[P: asyncio.Protocol](
-        self, node: Node, peer: int, url: str, factory: Callable[[], P]
+        self, node: Machine, peer: int, url: str, factory: Callable[[], P]
     ) -> tuple[asyncio.Transport, P]:
         """Dial a member. Raises NobodyListens if its process has ended or does not listen at this
         URL yet; waits for ever where a link is cut."""
@@ -279,7 +276,7 @@ class Streams:
         if self._network.passes(from_, to):
             self._loop.after(self.latency(from_, to), label, work)
 
-    def _listens(self, node: Node, url: str) -> bool:
+    def _listens(self, node: Machine, url: str) -> bool:
         """Whether a member listens at a URL. At a new URL, it does so only after a delay."""
         if not node.up or url == f"http://{node.name}":
             return node.up
@@ -287,12 +284,12 @@ class Streams:
             self._listens_from[url] = self._loop.now + self._loop.random.uniform(0.0, MAX_MOVE_S)
         return self._loop.now >= self._listens_from[url]
 
-    def _arrive(self, node: Node, peer: int, url: str, dial_result: asyncio.Future[End]) -> None:
+    def _arrive(self, node: Machine, peer: int, url: str, dial_result: asyncio.Future[End]) -> None:
         """Accept or refuse a connection, as the kernel does even while the process is paused."""
-        receiver = cast("Node", self._network.endpoints[peer])
+        receiver = cast(Machine, self._network.endpoints[peer])
         end: End | None = None
         if self._listens(receiver, url):
-            protocol = receiver.outside.accept_peer()
+            protocol = Incoming(receiver.parts.transport)
             _expect_whole_frames(receiver, protocol)
             end = self.join(node, None, receiver, protocol)
             receiver.aio.deliver(partial(protocol.connection_made, end.other))
@@ -314,7 +311,7 @@ class Streams:
         )
 
     def join(
-        self, node: Node, ours: asyncio.Protocol | None, peer: Node, theirs: asyncio.Protocol
+        self, node: Machine, ours: asyncio.Protocol | None, peer: Machine, theirs: asyncio.Protocol
     ) -> End:
         """Connect two running members; return the end of the first one.
 
@@ -337,11 +334,11 @@ class Streams:
             notice_delay_s = random.choice((0.0, random.uniform(0.0, PEER_TIMEOUT_S)))
             end.node.aio.deliver(partial(end.break_off, notice_delay_s))
 
-    def waiting_bytes(self, node: Node) -> int:
+    def waiting_bytes(self, node: Machine) -> int:
         """Return the total size of a member's send buffers."""
         return sum(end.waiting for end in self._ends if end.node is node)
 
-    def died(self, node: Node) -> None:
+    def died(self, node: Machine) -> None:
         """Reset a dead process's connections. Peers notice at once, or late (a power cut)."""
         random = self._loop.random
         for end in [end for end in self._ends if end.node is node and not end.lost]:
@@ -350,7 +347,7 @@ class Streams:
         self._ends = [end for end in self._ends if not end.lost]
 
 
-def _expect_whole_frames(node: Node, protocol: asyncio.Protocol) -> None:
+def _expect_whole_frames(node: Machine, protocol: asyncio.Protocol) -> None:
     """End the run if a member cannot read a frame: no connection damages bytes. The member would
     only dial again and repeat what was lost, which hides a bug in writing or reading frames."""
     if not isinstance(protocol, Connection):

@@ -4,22 +4,18 @@ The server's own code writes and validates the identity handshake, but here the 
 Runs on `streams` cover the races within a handshake.
 """
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
 from kvstore.api.errors import EtcdError, Status
 from kvstore.server.peer.handshake import Standing
 from kvstore.server.peer.snapshots import Source
 from kvstore.server.peer.transport import RECONNECT_DELAY_S, PeerTransport, Replied, resolve_reply
 from kvstore.testing.simulation.machines.aio import SimHandle
+from kvstore.testing.simulation.machines.machine import Machine
 from raft import Message
-
-if TYPE_CHECKING:
-    from kvstore.testing.simulation.machines.node import Node
 
 DIAL_S = 0.5
 """Interval at which a member polls which peers are reachable."""
@@ -47,7 +43,7 @@ class SimTransport(PeerTransport):
     restarts, so links can be one-way, and messages can reach a later incarnation.
     """
 
-    def __init__(self, node: Node, cluster_id: int) -> None:
+    def __init__(self, node: Machine, cluster_id: int) -> None:
         super().__init__(cluster_id, node.id)
         self._node = node
         self._peers: tuple[int, ...] = ()
@@ -117,7 +113,7 @@ class SimTransport(PeerTransport):
         )
         return (mutual and peer in self.stats.connected) or self._shake_hands(other)
 
-    def _shake_hands(self, other: Node) -> bool:
+    def _shake_hands(self, other: Machine) -> bool:
         """Exchange introductions in the order of `peer.streams`. Return whether both accept."""
         if other.paused:
             return False
@@ -147,8 +143,8 @@ class SimTransport(PeerTransport):
         self._accepted.pop(peer, None)
         self.stats.disconnect(peer)
 
-    def _node_of(self, peer: int) -> Node:
-        return cast("Node", self._node.network.endpoints[peer])
+    def _node_of(self, peer: int) -> Machine:
+        return cast(Machine, self._node.network.endpoints[peer])
 
     # Sending.
 
@@ -197,7 +193,7 @@ class SimTransport(PeerTransport):
         if not self._may_send(message.to):
             return False
         aio = self._node.aio
-        self._node.observer.count("snapshot made")
+        self._node.count("snapshot made")
         content = _Content(source.size)
         while chunk := await aio.run_in_executor(None, source.read):
             content.chunks.append(chunk)

@@ -34,7 +34,7 @@ def scenario(request: pytest.FixtureRequest) -> Scenario:
 
 def connect(scenario: Scenario, a: Node, b: Node) -> tuple[End, Reader, Reader]:
     """Connect two members; return the end of `a`, and what each of them reads."""
-    streams = scenario.simulation.network.streams
+    streams = scenario.simulation.streams
     assert streams is not None
     here, there = Reader(), Reader()
     return streams.join(a, here, b, there), here, there
