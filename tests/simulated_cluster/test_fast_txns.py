@@ -19,7 +19,7 @@ from kvstore.server.apply.users import encode_operation
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.mvcc.steps import SLICE_BYTES
 from kvstore.server.mvcc.store import Changes
-from kvstore.server.node import state_machine
+from kvstore.server.node import fast_writes
 from kvstore.server.node.as_user import UNCHECKED, encode_as
 from kvstore.server.node.proposals import Result
 from kvstore.server.node.request import Kind
@@ -197,7 +197,7 @@ def test_both_paths_agree() -> None:
             return body
 
         with pytest.MonkeyPatch.context() as patch:
-            for module in kv, state_machine:
+            for module in kv, fast_writes:
                 patch.setattr(module, "parse_simple", lambda *_: None)
             general = play(seed, auth=auth, checked=checked)
         with pytest.MonkeyPatch.context() as patch:
@@ -240,7 +240,7 @@ def test_both_paths_agree_on_what_kubernetes_sends_to_delete_a_key(auth: bool) -
 
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(kv.KVService, "fast_get", lambda *_: False)
-        for module in kv, state_machine:
+        for module in kv, fast_writes:
             patch.setattr(module, "parse_simple", lambda *_: None)
         general = delete_all()
     assert delete_all() == general
@@ -324,7 +324,7 @@ def test_an_answer_of_more_than_a_slice_takes_the_general_path() -> None:
 
 
 def test_large_simple_transactions_end_their_batch(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(state_machine, "BATCH_BYTES", 20 * state_machine.OP_BYTES)
+    monkeypatch.setattr(fast_writes, "BATCH_BYTES", 20 * fast_writes.OP_BYTES)
     server, batches = Server(), list[int]()
     server.parts.store.on_events = lambda first, changes: batches.append(len(changes))
     request = rpc_pb2.TxnRequest(success=[put_op(b"%d" % number) for number in range(10)])

@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.pb.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvstore.server.main.activity import IDLE_S
-from kvstore.server.node import member, proposals, state_machine
+from kvstore.server.node import fast_writes, member, proposals, state_machine
 from kvstore.testing.simulation.machines.rpc import OK
 from raft import Raft
 from tests.harness.scenario import Scenario
@@ -54,13 +54,15 @@ def test_a_stalled_follower_is_overtaken_without_a_heartbeat(monkeypatch, stalle
     ("limit", "value", "parsed_when_applied"),
     [("PARSED_TXNS", proposals.PARSED_TXNS, 2), ("PARSED_TXNS", 0, 3), ("PARSED_BYTES", 100, 3)],
 )
-@pytest.mark.parametrize("parser", ["read_request", "parse_simple"])
+@pytest.mark.parametrize(
+    ("module", "parser"), [(state_machine, "read_request"), (fast_writes, "parse_simple")]
+)
 def test_a_proposer_parses_a_transaction_again_only_if_it_had_no_room_for_it(
-    monkeypatch, limit, value, parsed_when_applied, parser
+    monkeypatch, limit, value, parsed_when_applied, module, parser
 ):
     monkeypatch.setattr(proposals, limit, value)
-    parsed, read = [], getattr(state_machine, parser)
-    monkeypatch.setattr(state_machine, parser, lambda *a: parsed.append(a) or read(*a))
+    parsed, read = [], getattr(module, parser)
+    monkeypatch.setattr(module, parser, lambda *a: parsed.append(a) or read(*a))
     scenario = Scenario(0)
     prev_kv = parser == "read_request"  # such a transaction is not simple
     puts = [RequestOp(request_put=PutRequest(key=key, prev_kv=prev_kv)) for key in (b"a", b"b")]

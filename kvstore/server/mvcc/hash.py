@@ -2,6 +2,18 @@
 
 `google-crc32c` (a C extension) computes the CRC-32C. A hash scans the whole table, so it runs in
 slices and pins the revision it reads.
+
+Members remove compacted revisions at their own pace, and their hashes must agree all the same. So a
+hash at revision R, after a compaction at C, covers:
+
+- every version above C, up to R;
+- of the versions up to C, only those that are still live at R. No compaction has dropped them.
+
+For example, take puts of `a` at 2 and 3, of `b` at 4 and of `a` at 5, and a compaction at 4. The
+hash at 5 covers the versions 4 and 5. It skips 3, which is still stored but is not live at 5.
+
+If a compaction at R would keep nothing, etcd skips nothing, and hashes whatever it has not removed
+yet. We then hash the versions that are live at C, so that removal makes no difference.
 """
 
 from __future__ import annotations
@@ -77,9 +89,8 @@ def hash_kv_steps(store: Store, revision: int) -> Steps[HashKV]:
     if revision < 0:
         # As in etcd, a negative revision lies before the first one, so nothing is hashed.
         return HashKV(crc32c(0, _BUCKET), compact, revision)
-    return (
-        yield from _hash_steps(store, compact, store.read_revision(revision), lambda: SLICE_KEYS)
-    )
+    up_to = store.read_revision(revision)
+    return (yield from _hash_steps(store, compact, up_to, lambda: SLICE_KEYS))
 
 
 def compaction_hash_steps(
@@ -90,68 +101,79 @@ def compaction_hash_steps(
     Revisions that the compaction drops must stay until the hash is known. `limit` returns the
     number of revisions for the next slice.
     """
-    # Revisions written at exactly this revision are kept, even tombstones (CMP-05).
-    written = store.backend.scan(
+    # A compaction keeps the versions at exactly its revision, even tombstones (CMP-05).
+    versions = store.backend.scan(
         REVISIONS, revision_key(revision, 0), revision_key(revision + 1, 0)
     )
-    return _hash_steps(store, previous, revision, limit, keeps=next(written, None) is not None)
+    has_versions = next(versions, None) is not None
+    return _hash_steps(store, previous, revision, limit, surely_nonempty=has_versions)
 
 
 def _hash_steps(
-    store: Store, compact: int, at: int, limit: Callable[[], int], keeps: bool = False
+    store: Store,
+    compacted: int,
+    up_to: int,
+    limit: Callable[[], int],
+    *,
+    surely_nonempty: bool = False,
 ) -> Steps[HashKV]:
-    """Hash revisions up to `at`. Skip those that a compaction at `compact` drops.
+    """Compute the hash at R = `up_to`, after a compaction at C = `compacted`.
 
-    `keeps` means that a compaction at `at` keeps something even if no key is live there.
+    Args:
+        surely_nonempty: a compaction at R leaves a version, even if no key is live there.
     """
-    with store.pinned(max(compact, 0)):
-        # In etcd, a compaction that keeps nothing also skips nothing, whether removed or not. Here,
-        # revisions that a compaction at `compact` drops are always skipped.
-        keep_at = at if keeps or (yield from _any_key(store, at)) else compact
+    with store.pinned(max(compacted, 0)):
+        nonempty = surely_nonempty or (yield from _has_live_key(store, up_to))
+        live_at = up_to if nonempty else compacted
         crc = crc32c(0, _BUCKET)
         cursor: bytes | None = revision_key(0, 0)
-        end = revision_key(at + 1, 0)
+        end = revision_key(up_to + 1, 0)
         while cursor is not None:
-            crc, cursor = _hash_slice(store, crc, cursor, end, limit(), compact, keep_at)
+            crc, cursor = _hash_slice(store, crc, cursor, end, limit(), compacted, live_at)
             if cursor is not None:
                 yield
-        return HashKV(crc, compact, at)
+        return HashKV(crc, compacted, up_to)
 
 
 def _hash_slice(
-    store: Store, crc: int, cursor: bytes, end: bytes, limit: int, compact: int, keep_at: int
+    store: Store, crc: int, cursor: bytes, end: bytes, limit: int, compacted: int, live_at: int
 ) -> tuple[int, bytes | None]:
-    """Hash one slice. As a separate function, it frees the values before the hash pauses."""
+    """Hash one slice. Return the new CRC, and the next cursor or None.
+
+    A version up to `compacted` counts only if it is live at `live_at`. As a separate function, this
+    frees the values before the hash pauses.
+    """
     scanned, next_key = scan_slice(store.backend, REVISIONS, cursor, end, limit)
     store.scanned_revisions += len(scanned)
-    above_compact = revision_key(compact + 1, 0)
+    first_uncompacted = revision_key(compacted + 1, 0)
     pieces: list[bytes] = []
     for stored, value in scanned:
-        if stored >= above_compact or _kept(store, stored, value, keep_at):
-            if len(stored) == TOMBSTONE_KEY_SIZE:
-                pieces += stored[:8], b"_", stored[8:], value[: key_span(value)[1]]
-            else:
-                pieces += stored[:8], b"_", stored[8:], value
+        if stored < first_uncompacted and not _is_live(store, stored, value, live_at):
+            continue
+        if len(stored) == TOMBSTONE_KEY_SIZE:
+            pieces += stored[:8], b"_", stored[8:], value[: key_span(value)[1]]
+        else:
+            pieces += stored[:8], b"_", stored[8:], value
     return crc32c(crc, b"".join(pieces)), next_key
 
 
-def _any_key(store: Store, at: int) -> Steps[bool]:
+def _has_live_key(store: Store, revision: int) -> Steps[bool]:
     cursor: bytes | None = b""
     while cursor is not None:
-        count = store.index.count_at(cursor, None, at)
-        if count is not None:
+        count = store.index.count_at(cursor, None, revision)
+        if count is not None:  # the index can tell without a scan
             return count > 0
-        found, cursor = store.index.slice_at(cursor, None, at, 1, SLICE_KEYS)
+        found, cursor = store.index.slice_at(cursor, None, revision, 1, SLICE_KEYS)
         if found:
             return True
         yield
     return False
 
 
-def _kept(store: Store, stored: bytes, value: bytes, keep_at: int) -> bool:
-    """Return whether a revision at or below the compact revision is hashed. No tombstone is."""
+def _is_live(store: Store, stored: bytes, value: bytes, revision: int) -> bool:
+    """Return whether a read at `revision` sees this version of its key. It sees no tombstone."""
     record = store.index.records.get(key_of(value))
-    return record is not None and record.live_at(keep_at) == decode_revision_key(stored)
+    return record is not None and record.live_at(revision) == decode_revision_key(stored)
 
 
 def hash_backend_steps(tables: Readable) -> Steps[tuple[int, int]]:

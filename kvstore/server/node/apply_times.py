@@ -20,6 +20,25 @@ from kvstore.server.node.request import HEADER_SIZE, KINDS, Kind
 log = logging.getLogger("apply")
 
 
+class Stopwatch:
+    """Divides the time of a batch among its entries."""
+
+    __slots__ = ("_began", "_clock")
+
+    def __init__(self, clock: Callable[[], float]) -> None:
+        self._clock = clock
+        self._began = 0.0
+
+    def start(self) -> None:
+        self._began = self._clock()
+
+    def lap(self) -> float:
+        """Return the seconds since the previous call, or since `start`."""
+        now = self._clock()
+        took, self._began = now - self._began, now
+        return took
+
+
 class ApplyTimes:
     """Apply durations in seconds, by kind of request.
 

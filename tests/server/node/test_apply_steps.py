@@ -9,8 +9,9 @@ from kvstore.pb import rpc_pb2 as pb
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.mvcc.steps import SLICE_BYTES
 from kvstore.server.node.as_user import UNCHECKED
+from kvstore.server.node.fast_writes import BATCH_BYTES, OP_BYTES, SHORT_S
 from kvstore.server.node.request import encode
-from kvstore.server.node.state_machine import BATCH_BYTES, BATCH_ENTRIES, OP_BYTES, SHORT_S
+from kvstore.server.node.state_machine import BATCH_ENTRIES
 from tests.server.node.replica import (
     Replica,
     absent,

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, Status
 from kvstore.server.mvcc.store import Store
-from kvstore.server.node.state_machine import BATCH_BYTES
+from kvstore.server.node.fast_writes import BATCH_BYTES
 from tests.server.node.group import Group, revision_of
 
 
