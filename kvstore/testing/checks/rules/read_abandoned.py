@@ -10,7 +10,7 @@ Retry the read until it succeeds, and watch from the read's revision plus one.
 
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from kvstore.cluster.recording.calls import Action, Call, Span, Watch
@@ -43,29 +43,53 @@ def _failed_reads(copy: RecordedCopy) -> dict[Span, list[Call]]:
 
 
 def _in_copy(run: Run, copy: RecordedCopy, failed: dict[Span, list[Call]]) -> Iterator[Finding]:
-    values = [read for read in copy.reads if read.action is not Action.COUNT]
-    reads = Uses(Use(read.span, read.call.start, read.call.start) for read in values)
-    by_revision = Uses(read.use for read in values)
-    of_range: dict[Span, list[Use]] = defaultdict(list)
-    for watch, _ in copy.watches:
-        of_range[watch.span].append(Use(watch.span, watch.end, watch.start))
-    watches = {span: Uses(of_range[span]) for span in failed}
-    for watch, stream, since in _fresh_watches(copy):
-        calls = failed.get(watch.span, [])
+    knowledge = _Knowledge(copy, failed)
+    for watch, stream, broke_at in _fresh_watches(copy):
         # A read belongs to a watch if it comes just before or just after it.
-        index = bisect_left(calls, max(since, watch.start - REACTION_NS), key=_end)
-        if index == len(calls) or calls[index].start > watch.start + REACTION_NS:
+        earliest = max(broke_at, watch.start - REACTION_NS)
+        latest = watch.start + REACTION_NS
+        read = _first_overlapping(failed.get(watch.span, []), earliest, latest)
+        if read is None:
             continue
-        read = calls[index]
-        due = run.due(copy, calls[index].end)
-        has_values = reads.first(watch.span, max(since, watch.start - REACTION_NS)) <= due
-        # However old a read is, a watch that goes on from its revision brings it up to date.
-        continues = watch.start_revision and by_revision.first(watch.span, watch.first - 1) <= due
-        # The first event of a single key makes the read needless.
-        got_event = not watch.span.end and watch.last >= watch.first
-        still_watches = watches[watch.span].first(watch.span, min(due, copy.end)) <= due
-        if still_watches and not (has_values or continues or got_event):
+        due = run.due(copy, read.end)
+        if knowledge.still_watches(watch, due) and not knowledge.has_values(watch, earliest, due):
             yield _finding(run, copy, read, watch, stream)
+
+
+def _first_overlapping(calls: list[Call], earliest: int, latest: int) -> Call | None:
+    """Return the first call that ends at `earliest` or later, unless it starts after `latest`."""
+    index = bisect_left(calls, earliest, key=_end)
+    if index == len(calls) or calls[index].start > latest:
+        return None
+    return calls[index]
+
+
+class _Knowledge:
+    """The successful reads of a process, and its watches on the given ranges."""
+
+    def __init__(self, copy: RecordedCopy, spans: Iterable[Span]) -> None:
+        self._copy = copy
+        reads = [read for read in copy.reads if read.action is not Action.COUNT]
+        self._by_time = Uses(Use(read.span, read.call.start, read.call.start) for read in reads)
+        self._by_revision = Uses(read.use for read in reads)
+        of_range: dict[Span, list[Use]] = defaultdict(list)
+        for watch, _ in copy.watches:
+            of_range[watch.span].append(Use(watch.span, watch.end, watch.start))
+        self._watches = {span: Uses(of_range[span]) for span in spans}
+
+    def still_watches(self, watch: Watch, due: int) -> bool:
+        """Return whether the range has a watch at `due`, or until the process ends before that."""
+        return self._watches[watch.span].first(watch.span, min(due, self._copy.end)) <= due
+
+    def has_values(self, watch: Watch, earliest: int, due: int) -> bool:
+        """Return whether the process has learnt the current values of the range by `due`."""
+        if self._by_time.first(watch.span, earliest) <= due:
+            return True
+        # However old a read is, a watch that goes on from its revision brings it up to date.
+        if watch.start_revision and self._by_revision.first(watch.span, watch.first - 1) <= due:
+            return True
+        # The first event of a single key makes the read needless.
+        return not watch.span.end and watch.last >= watch.first
 
 
 def _fresh_watches(copy: RecordedCopy) -> Iterator[tuple[Watch, Call, int]]:
