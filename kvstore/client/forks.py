@@ -18,7 +18,7 @@ from typing import Any, Final, Protocol
 import grpc
 from grpc._cython import cygrpc
 
-from kvstore.client import green, worker
+from kvstore.client import green, worker, worker_pool
 from kvstore.system import procfs
 from kvstore.system.clock import monotonic
 
@@ -173,7 +173,7 @@ class Forks:
         """Wait for grpcio's threads to end: a child forked earlier inherits a locked mutex."""
         while self._spare:
             worker.call(lambda: self._spare.pop().close())
-        worker.stop()  # Python warns of a fork with threads
+        worker_pool.stop(worker.ENDING_S)  # Python warns of a fork with threads
         green.wait_for_helper()
         if _pollers() and not self._used_elsewhere:
             gc.collect()  # grpc.aio's poller runs until the last of its objects is freed

@@ -10,7 +10,7 @@ from typing import Any
 
 import grpc
 
-from kvstore.client import collector, green, worker
+from kvstore.client import collector, green, worker, worker_pool
 from kvstore.client.calls import read_next
 from kvstore.client.errors import INHERITED, Closed
 from kvstore.client.forks import FORKS
@@ -98,7 +98,7 @@ class Threads:
                 self._abandon(close).acquire(timeout=worker.ENDING_S)
                 raise
             if self._closed:
-                worker.stop()
+                worker_pool.stop(worker.ENDING_S)
 
     def abandon(self, close: Work) -> None:
         if self._has_background():

@@ -1,9 +1,9 @@
-"""Threads that run calls for the program's threads, which can be interrupted at any point.
+"""Jobs: calls that a worker makes for a thread of the program, which can be interrupted anywhere.
 
 An exception from a signal handler or a time limit can leave a lock held for good. A handler or a
 finalizer may call the client, which may need a lock that the interrupted code holds. So the
 program's threads delegate all code that calls grpcio or takes a lock, and only wait for it.
-Handing a job over takes no lock. If no worker is idle, another one starts.
+`worker_pool` has the threads, and hands a job over without taking a lock.
 """
 
 import _thread
@@ -11,20 +11,17 @@ import contextlib
 import contextvars
 import math
 import os
-import queue
 import sys
 import threading
-import weakref
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvstore.client import collector, green
+from kvstore.client import collector, green, worker_pool
 from kvstore.client.errors import INHERITED, Closed, OutcomeUnknown
 from kvstore.system.clock import monotonic
 
-NAME: Final = "kvstore.client.worker"
 INTERRUPT_S: Final = 0.1
 """How often a waiting thread of the program wakes up, so that it can be interrupted. A time limit's
 exception does not itself end a wait, nor does a signal that arrives just before it."""
@@ -35,8 +32,6 @@ ENDING_S: Final = 1.0
 COLLECTOR_S: Final = 5.0
 """Longest wait of the garbage collector for a job, which may need a lock that the stopped thread
 holds. A lease with the default TTL survives such a stall."""
-IDLE_S: Final = 1.0
-"""How long a worker waits for another job before it ends."""
 
 
 class Cancelled(BaseException):
@@ -51,7 +46,14 @@ def interrupt_s() -> float:
 
 
 class Job[T]:
-    """One function call in a worker."""
+    """One function call in a worker.
+
+    Attributes:
+        cancelled: its caller was interrupted.
+        cancellers: the functions that end its current waits; see `on_cancel`.
+        has_caller: a thread waits for its result.
+        is_for_collector: that thread is running the garbage collector.
+    """
 
     def __init__(self, function: Callable[[], T]) -> None:
         self._function = function
@@ -70,18 +72,8 @@ class Job[T]:
 
     def start(self) -> None:
         """Start the job without waiting for it."""
-        if worker := _take_idle(self._pid):
-            worker.inbox.put((self, worker))
-            return
-        worker = _Worker()
-        worker.inbox.put((self, worker))
-        try:
-            green.spawn(partial(_serve, worker.inbox), NAME)
-        except RuntimeError as error:
-            if not green.is_out_of_threads(error):
-                raise
-            worker.inbox.get()
-            self._run()
+        if not worker_pool.submit(self._run_in_worker, self._end, self._pid):
+            self._run()  # no thread can start, so take the risk of an interrupt
             self._end()
 
     def result(self) -> T:
@@ -96,11 +88,8 @@ class Job[T]:
             else:
                 self._wait(math.inf)
         except BaseException:
-            self.cancelled = True
-            if self._begun and not self._ended and self._pid == os.getpid():
-                Job(self._cancel).start()
-                # Wait for the job, or its write could be sent after the caller's next one.
-                self._wait(monotonic() + ENDING_S)
+            self.cancelled = True  # first: the call below is itself a point of interruption
+            self._wait_until_cancelled()
             raise
         if not self._ended:
             raise OutcomeUnknown(
@@ -112,7 +101,14 @@ class Job[T]:
             raise self._errors.pop()
         return self._results.pop()
 
+    def _wait_until_cancelled(self) -> None:
+        """Stop a running job and wait, or its write could be sent after the caller's next one."""
+        if self._begun and not self._ended and self._pid == os.getpid():
+            Job(self._call_cancellers).start()  # they call grpcio, so they need a worker too
+            self._wait(monotonic() + ENDING_S)
+
     def _wait(self, deadline: float) -> None:
+        """Wait until the job ends or the deadline passes, and run `_for_caller` meanwhile."""
         while not self._ended or self._for_caller:
             if self._for_caller:
                 self._for_caller.popleft()()
@@ -127,6 +123,13 @@ class Job[T]:
         with contextlib.suppress(RuntimeError):  # it is woken already
             self._news.release()
 
+    # What workers do.
+
+    def _run_in_worker(self) -> None:
+        CURRENT.job = self
+        self._run()
+        CURRENT.job = None
+
     def _run(self) -> None:
         self._begun = True
         try:
@@ -137,29 +140,16 @@ class Job[T]:
             self._errors.append(Cancelled())  # the original's traceback keeps a connection open
         except BaseException as error:
             self._errors.append(error)
-        del self._function
+        del self._function  # free its arguments before the caller goes on
 
     def _end(self) -> None:
         self._ended = True
         self._wake()
 
-    def _cancel(self) -> None:
-        with contextlib.suppress(KeyError):
+    def _call_cancellers(self) -> None:
+        with contextlib.suppress(KeyError):  # the job may remove the last one at any time
             while True:
                 self.cancellers.popitem()[1]()
-
-
-class _Worker:
-    """A handle to a worker thread. The thread ends when the handle is freed.
-
-    So an interrupt between taking a worker and giving it a job leaks no thread.
-    """
-
-    thread: green.Joinable | None
-
-    def __init__(self) -> None:
-        self.inbox = green.new_queue()
-        self.pid = os.getpid()
 
 
 class _Current(threading.local):
@@ -167,60 +157,6 @@ class _Current(threading.local):
 
 
 CURRENT: Final = _Current()
-_IDLE: Final[deque[_Worker]] = deque()
-"""The newest comes last and is taken first, so that those which are not needed end."""
-
-
-def _serve(inbox: Any) -> None:
-    job, worker = inbox.get()
-    worker.thread = green.current()
-    handle = weakref.ref(worker, inbox.put)
-    while True:
-        CURRENT.job = job
-        job._run()
-        CURRENT.job = None
-        _IDLE.append(worker)
-        job._end()
-        del job, worker
-        if (message := _next_message(inbox, handle)) in (handle, None):
-            return
-        job, worker = message
-        del message
-
-
-def _next_message(inbox: Any, handle: weakref.ref[Any]) -> Any:
-    try:
-        return inbox.get(timeout=IDLE_S)
-    except queue.Empty:
-        if _may_end():
-            with contextlib.suppress(ValueError):  # a caller has just taken this worker
-                _IDLE.remove(handle())  # type: ignore[arg-type]
-    return inbox.get()
-
-
-def _take_idle(pid: int) -> _Worker | None:
-    try:
-        while (worker := _IDLE.pop()).pid != pid:  # no thread survives a fork
-            pass
-    except IndexError:
-        return None
-    return worker
-
-
-def _may_end() -> bool:
-    # Under gevent, ending a thread that predates monkey-patching prints a traceback.
-    return not (green.under_gevent() or sys.is_finalizing())
-
-
-def stop() -> None:
-    """End the idle workers. The next job starts another."""
-    if not _may_end():
-        return
-    for _ in range(len(_IDLE)):
-        if worker := _take_idle(os.getpid()):
-            worker.inbox.put(None)
-            if worker.thread is not None:
-                worker.thread.join(ENDING_S)
 
 
 def call[T](function: Callable[[], T]) -> T:

@@ -10,7 +10,7 @@ import grpc._channel
 import pytest
 from grpc._observability import get_plugin
 
-from kvstore.client import Client, OutcomeUnknown, collector, green, unary, worker
+from kvstore.client import Client, OutcomeUnknown, collector, green, unary, worker, worker_pool
 from tests.client.drawn.faults import TimeLimit, in_thread, raise_in
 from tests.client.drawn.operations import Owner, inside_of, started
 from tests.client.peers import WAIT_S, eventually
@@ -33,7 +33,7 @@ class Finalized:
 
 
 def workers():
-    return [each for each in threading.enumerate() if each.name == worker.NAME]
+    return [each for each in threading.enumerate() if each.name == worker_pool.NAME]
 
 
 def test_a_call_leaves_the_thread_of_the_program_and_stays_in_one_of_ours():

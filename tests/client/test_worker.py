@@ -1,11 +1,12 @@
 """An interrupted call takes effect before its caller goes on, or never. Waiting is cheap."""
 
+import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from kvstore.client import green, worker
+from kvstore.client import green, worker, worker_pool
 from tests.client.peers import WAIT_S, eventually
 
 
@@ -47,6 +48,14 @@ def test_a_job_that_has_begun_ends_before_its_caller_sees_the_interrupt(monkeypa
     with pytest.raises(KeyboardInterrupt):
         Begun(work).result()
     assert effects == [True]
+
+
+def test_a_worker_ends_if_its_caller_is_interrupted_before_it_hands_over_the_job(monkeypatch):
+    monkeypatch.setattr(worker_pool, "IDLE_S", 10 * WAIT_S)
+    thread = worker.call(threading.current_thread)
+    assert worker_pool._take_idle(os.getpid()).thread is thread
+    thread.join(WAIT_S)
+    assert not thread.is_alive()
 
 
 def test_the_wake_ups_of_waiting_threads_do_not_grow_with_their_number(monkeypatch):
