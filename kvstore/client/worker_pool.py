@@ -124,6 +124,8 @@ def _run(message: _Message) -> bool:
     run, report, handle = message
     run()
     _IDLE.append(handle)
+    # The traceback of a job's error keeps this frame, which must not keep the worker alive.
+    del message, handle
     report()
     return True
 

@@ -58,6 +58,19 @@ def test_a_worker_ends_if_its_caller_is_interrupted_before_it_hands_over_the_job
     assert not thread.is_alive()
 
 
+def test_an_error_that_the_program_keeps_does_not_keep_its_worker_alive(monkeypatch):
+    monkeypatch.setattr(worker_pool, "IDLE_S", 0.01)
+
+    def fail():
+        raise ValueError(threading.current_thread())
+
+    with pytest.raises(ValueError, match="worker") as kept:
+        worker.call(fail)
+    (thread,) = kept.value.args
+    thread.join(WAIT_S)
+    assert not thread.is_alive()
+
+
 def test_the_wake_ups_of_waiting_threads_do_not_grow_with_their_number(monkeypatch):
     callers, end, sleeps_s = 40, threading.Event(), {}
 
