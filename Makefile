@@ -17,7 +17,6 @@ CONSTRAINTS := tests/constraints.txt
 PINNED := --constraint $(CONSTRAINTS)
 ARGS ?=
 SEEDS ?= 100
-MINUTES ?= 30
 DAYS ?= 1
 START ?= 0
 BINARY ?=
@@ -29,13 +28,13 @@ CORE := tests/raft $(addprefix tests/server/,storage mvcc apply auth lease membe
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster chaos tools quick test test-long test-upgrade test-kube test-patroni test-large docs site conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz soak bench floods leaks restart-memory growth failover rolling scenarios clean
+.PHONY: help cluster chaos tools quick test test-long test-upgrade test-kube test-patroni test-large docs site conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz bench floods leaks restart-memory growth failover rolling clean
 
 help:
 	@echo "Use:"
 	@echo "  make cluster       run three members on this machine until Ctrl-C (ARGS='--size 5 --ephemeral')"
 	@echo "  make chaos         test a cluster under faults, in three minutes (ARGS=--every-fault)"
-	@echo "  make tools         install etcdctl and the test tools into .venv/bin"
+	@echo "  make tools         install etcd and the clients of the long tests into .venv"
 	@echo "  make clean         remove .venv, build and caches"
 	@echo
 	@echo "Test:"
@@ -50,9 +49,8 @@ help:
 	@echo "  make test-patroni  run Patroni on a cluster (needs PostgreSQL)"
 	@echo "  make differential  compare responses with etcd's (ARGS='--seeds 500')"
 	@echo "  make sim           simulate clusters with faults (SEEDS=1000 ARGS='--members 5')"
-	@echo "  make days          simulate days of operation and record them (SEEDS=20 DAYS=5 START=1000)"
+	@echo "  make days          simulate days of operation (SEEDS=20 DAYS=5 START=1000)"
 	@echo "  make fuzz          fuzz the decoders (ARGS='http2-frames --seconds 60')"
-	@echo "  make soak          alternate chaos, simulation and power cuts (MINUTES=600 ARGS='--out DIR')"
 	@echo "  make mutants       check that deliberate bugs are caught (ARGS='--half sim --jobs 2')"
 	@echo "  make drawn-mutants  try 200 random changes of the core against its short tests (ARGS=--help)"
 	@echo "  make hunts         look for etcd's known bugs in kvstore (or BINARY=/path/to/etcd)"
@@ -68,10 +66,9 @@ help:
 	@echo "  make test-large    maintenance under load with a million keys (needs root)"
 	@echo
 	@echo "Generate:"
-	@echo "  make docs          all generated pages in docs/reference and jepsen/results"
+	@echo "  make docs          all generated pages in docs/reference"
 	@echo "  make site          the manual as a web site with search, in build/site/html"
 	@echo "  make conformance   only docs/reference/conformance.md"
-	@echo "  make scenarios     only the table of scenarios"
 	@echo "  make proto         kvstore/pb from proto/"
 	@echo "  make constraints   tests/constraints.txt, with the newest versions that pyproject.toml allows"
 	@echo "  make format        format the code with ruff"
@@ -126,7 +123,7 @@ $(VENV)/installed-test: pyproject.toml $(CONSTRAINTS) $(VENV)/created
 
 # Anything unavailable here (no apt, no npm) is reported in one line, and its tests are skipped.
 $(VENV)/installed-clients: tests/clients/install.py $(VENV)/created | $(VENV)/installed-test
-	@$(BIN)/python tests/clients/install.py
+	@$(BIN)/python -m tests.clients.install
 	@touch $@
 
 cluster: $(VENV)/installed
@@ -191,27 +188,22 @@ proto: $(VENV)/installed-test
 sim: $(VENV)/installed-test
 	$(BIN)/python -m jepsen sim --seeds $(SEEDS) $(ARGS)
 
-# START: a seed that the ledger does not have yet.
 days: $(VENV)/installed-test
-	$(BIN)/python -m jepsen sim --days $(DAYS) --seeds $(SEEDS) --start $(START) --ledger jepsen/results/simulated.tsv $(ARGS)
+	$(BIN)/python -m jepsen sim --days $(DAYS) --seeds $(SEEDS) --start $(START) $(ARGS)
 
 differential: $(VENV)/installed-test
 	$(BIN)/python -m tests.differential.run $(ARGS)
 
 # Finds go to tests/fuzz/found, where `make test` tries them again.
 fuzz: $(VENV)/installed-test
-	$(PIP) $(PINNED) --editable '.[fuzz]'
-	$(BIN)/python -m jepsen fuzz $(ARGS)
-
-soak: $(VENV)/installed-test
-	$(BIN)/python -m jepsen soak --minutes $(MINUTES) $(ARGS)
+	$(PIP) $(PINNED) --group fuzz
+	$(BIN)/python -m tests.fuzz $(ARGS)
 
 mutants: $(VENV)/installed-test
-	@$(BIN)/python -m jepsen mutants $(ARGS); code=$$?; \
-		$(BIN)/python -m jepsen mutants --table; exit $$code
+	@$(BIN)/python -m tests.mutants.written $(ARGS)
 
 drawn-mutants: $(VENV)/installed-test
-	@$(BIN)/python -m tests.mutation $(ARGS)
+	@$(BIN)/python -m tests.mutants.drawn $(ARGS)
 
 # It installs nothing from the file, so it also works when the old versions no longer do.
 constraints: | $(VENV)/created
@@ -220,14 +212,10 @@ constraints: | $(VENV)/created
 		--no-annotate --custom-compile-command 'make constraints' --output-file $(CONSTRAINTS) pyproject.toml
 
 hunts: $(VENV)/installed-test
-	$(BIN)/python -m jepsen hunts --json jepsen/results/hunts.json $(if $(BINARY),--binary $(BINARY)) $(ARGS)
-	$(BIN)/python -m jepsen hunts --table
+	$(if $(BINARY),E2E_PROGRAM=etcd ETCD_BIN='$(BINARY)') $(BIN)/python -m pytest -v tests/regressions/hunts -k 'not brief and not the_checks' $(ARGS)
 
 test-large: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.large $(ARGS)
-
-scenarios: $(VENV)/installed-test
-	$(BIN)/python -m tests.scenarios.report
 
 bench: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.etcd_loads $(ARGS)

@@ -3,6 +3,8 @@
 import re
 import signal
 import sys
+from collections.abc import Callable
+from typing import NoReturn
 
 from kvstore.cli import signals
 from kvstore.cli.main import asks_for_help, collect_rarely
@@ -15,12 +17,7 @@ _USAGE = """Usage:
   python -m jepsen chaos [options]   inject faults into real processes (also: kvstore chaos)
   python -m jepsen power [options]   cut the power of real members (needs root and loop devices)
   python -m jepsen sim [options]     simulate clusters under faults, one for each seed
-  python -m jepsen soak [options]    run chaos, sim and power in turn until time is up
   python -m jepsen check PATH        check the history of an earlier run again
-  python -m jepsen mutants [options] check that servers broken on purpose are caught
-  python -m jepsen emptied PATH      check that tests notice each function that does nothing
-  python -m jepsen hunts [options]   look for etcd's known bugs in a server
-  python -m jepsen fuzz [NAME ...]   look for inputs on which a decoder fails (needs atheris)
 """
 
 
@@ -55,26 +52,6 @@ def main() -> int:
         from jepsen.cli.check import main as check
 
         return check(words[1:])
-    if words[:1] == ["soak"]:
-        from jepsen.soak.cli import main as soak
-
-        return soak(words[1:])
-    if words[:1] == ["mutants"]:
-        from jepsen.mutants.cli import main as mutants
-
-        return mutants(words[1:])
-    if words[:1] == ["emptied"]:
-        from jepsen.mutants.emptied import main as emptied
-
-        return emptied(words[1:])
-    if words[:1] == ["hunts"]:
-        from jepsen.hunts.cli import main as hunts
-
-        return hunts(words[1:])
-    if words[:1] == ["fuzz"]:
-        from jepsen.fuzz.cli import main as fuzz
-
-        return fuzz(words[1:])
     wants_help = words[:1] in (["help"], ["-h"], ["--help"])
     if words and not wants_help:
         hint = did_you_mean(meant(words[0], names))
@@ -83,16 +60,21 @@ def main() -> int:
     return 0 if wants_help else 2
 
 
-def _until_interrupted() -> int:
-    try:
-        inherited.reset_signals()
-        return main()
-    except KeyboardInterrupt:
-        sys.stderr.write("\ninterrupted\n")
-        return 128 + signal.SIGINT
+def run(command: Callable[[], int]) -> NoReturn:
+    """Run a command as the whole process. A signal lets it clean up before the process ends."""
+
+    def until_interrupted() -> int:
+        try:
+            inherited.reset_signals()
+            return command()
+        except KeyboardInterrupt:
+            sys.stderr.write("\ninterrupted\n")
+            return 128 + signal.SIGINT
+
+    collect_rarely()
+    prepare_streams()
+    sys.exit(signals.run_command(until_interrupted, cleanup_s=None))  # unmounting can be slow
 
 
 if __name__ == "__main__":
-    collect_rarely()
-    prepare_streams()
-    sys.exit(signals.run_command(_until_interrupted, cleanup_s=None))  # unmounting can be slow
+    run(main)

@@ -23,7 +23,7 @@ pytest_plugins = [f"tests.harness.{name}" for name in ("cpu_times", "skips", "se
 TESTS = Path(__file__).parent
 SIZES = {
     **{TESTS / name: "medium" for name in ("e2e", "upgrade")},
-    **{TESTS / name: "long" for name in ("clients", "dashboard/web", "kube", "scenarios")},
+    **{TESTS / name: "long" for name in ("clients", "dashboard/web", "kube", "regressions")},
 }
 """Folder -> the marker that all its tests get. A test that has both markers is long."""
 SHORT = "not medium and not long"
@@ -43,7 +43,7 @@ FIRST = (
     "client/test_faults.py",
     "kube/test_apiserver.py",
     "package/test_installed.py",
-    "kvstore/testing/chaos/test_strict.py",
+    "testing/chaos/test_strict.py",
     "testing/checks/test_checks.py",
     "kube/test_sweep.py",
     "testing/simulation/test_search.py",

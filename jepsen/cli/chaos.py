@@ -7,14 +7,10 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Sequence
-from difflib import get_close_matches
 from pathlib import Path
 
 from jepsen.cli import server_command
 from jepsen.cli.arguments import parse
-from jepsen.mutants.checkout import Refused, require_source_checkout
-from jepsen.mutants.launch import program
-from jepsen.mutants.registry import mutants
 from jepsen.runner import HISTORY, NotStarted
 from kvstore.cli.chaos import program_command
 from kvstore.cli.chaos.invocation import REPORT, Invocation, UsageError
@@ -89,24 +85,9 @@ def _delete_members_data(directory: Path) -> None:
 
 def _server(options: argparse.Namespace) -> tuple[str, ...]:
     """Return the command that starts a member. Raises UsageError."""
-    if options.mutant:
-        try:
-            return _mutant_program(options.mutant)
-        except Refused as refused:
-            raise UsageError(f"--mutant: {refused}") from None
     if options.binary and shutil.which(options.binary) is None:
         raise UsageError(f"--binary: there is no program {options.binary}")
     return (options.binary,) if options.binary else PROGRAM
-
-
-def _mutant_program(name: str) -> tuple[str, ...]:
-    """Return the program of a mutant. Raises Refused, with similar names for an unknown one."""
-    require_source_checkout()
-    if name not in mutants():
-        similar = get_close_matches(name, mutants(), n=5, cutoff=0.4)
-        hint = f"; close to it: {', '.join(similar)}" if similar else ""
-        raise Refused(f"there is no {name!r}{hint} (jepsen/results/README.md lists all)")
-    return program(name)
 
 
 def _directory(out: Path | None) -> Path:

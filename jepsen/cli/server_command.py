@@ -5,14 +5,13 @@ import shlex
 import shutil
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 from typing import Final
 
 from jepsen.checkers import terms
 from jepsen.episodes import runner as episodes
-from jepsen.mutants.registry import Chaos, Mutant, mutants
 from jepsen.report import circumstances, glossary, headline, html, terminal
 from jepsen.runner import HISTORY, Plan, Result, run
 from jepsen.verdict import Finding, Verdict
@@ -117,9 +116,6 @@ def _run_once(invocation: Invocation, seed: int, directory: Path) -> Validity:
     print(
         terminal.summary(result.verdicts, result.records, notes, brief=brief, narrow=narrow), end=""
     )
-    if options.mutant and not interrupts.received():
-        outcome = mutant_outcome(result.verdicts, mutants()[options.mutant])
-        print(f"mutant {options.mutant}: {outcome}")
     if result.validity is Validity.UNKNOWN:
         print(_choices(invocation, result), end="")
     print(f"report: {report}")
@@ -178,19 +174,6 @@ def _runnable(command: str) -> str:
     if shutil.which("kvstore"):
         return command
     return f"{shlex.quote(sys.executable)} -m {command}"
-
-
-def mutant_outcome(verdicts: Sequence[Verdict], mutant: Mutant) -> str:
-    """Describe whether the run caught the mutant. Any invalid verdict counts as a catch."""
-    invalid = [verdict for verdict in verdicts if verdict.validity is Validity.INVALID]
-    if not invalid:
-        return "NOT found; jepsen/results/README.md says what finds it"
-    found = f"found by {', '.join(dict.fromkeys(verdict.checker for verdict in invalid))}"
-    kinds = {f"{v.checker}: {finding.kind}" for v in invalid for finding in v.findings}
-    # Only a chaos mutant's `caught_by` names findings that a chaos run can report.
-    if isinstance(mutant.hunt, Chaos) and kinds.isdisjoint(mutant.caught_by):
-        return f"{found}, but not by a usual finding such as '{mutant.caught_by[0]}'"
-    return found
 
 
 def page(

@@ -127,11 +127,7 @@ def add(parser: argparse.ArgumentParser) -> None:
         " packets with nftables in network namespaces. Namespaces need root, and work only"
         " in a server test",
     )
-    server = parser.add_mutually_exclusive_group()
-    server.add_argument("--binary", help="server to test: any program that takes etcd's flags")
-    server.add_argument(
-        "--mutant", help="test a server with this deliberate bug; see jepsen/results/README.md"
-    )
+    parser.add_argument("--binary", help="server to test: any program that takes etcd's flags")
     parser.add_argument(
         "--flags",
         type=_words,

@@ -4,7 +4,7 @@ Before every second cut, on average, the disk fails first: syncs return errors, 
 lost.
 
 Every member must start again by itself, and every acknowledged write must be on every member with
-its revision (scenarios 27 to 31 of tests/scenarios).
+its revision (scenarios 27 to 31 of tests/regressions).
 """
 
 import asyncio

@@ -15,8 +15,6 @@ from concurrent.futures import FIRST_COMPLETED, Future, ProcessPoolExecutor, wai
 from dataclasses import dataclass, replace
 from itertools import islice, takewhile
 
-from jepsen import document
-from jepsen.simulator import ledger
 from jepsen.simulator.clients import OPT_IN_WORKLOADS, SHARED
 from jepsen.simulator.days import simulation_of
 from jepsen.simulator.faults import KINDS
@@ -25,7 +23,7 @@ from jepsen.simulator.plan import CHAOS_S, Plan
 from jepsen.simulator.shrink import Failed, shrink
 from jepsen.simulator.simulator import Outcome, Simulation
 from kvstore.cli.meter import progress_bar
-from kvstore.cli.option_types import output_file, time_limit, whole
+from kvstore.cli.option_types import time_limit, whole
 from kvstore.cli.parser import Parser
 from kvstore.testing.simulation.machines.loop import Violation
 from kvstore.text import quantities
@@ -129,7 +127,6 @@ def parser() -> argparse.ArgumentParser:
         action=argparse.BooleanOptionalAction,
         help="logs and LMDB in real files (default: with every fourth seed)",
     )
-    parser.add_argument("--ledger", type=output_file, help="add the simulated time to this file")
     parser.add_argument("--trace", action="store_true", help="print every event; implies one job")
     parser.add_argument("--hash", action="store_true", help="print the trace's digests alone")
     parser.add_argument(
@@ -196,12 +193,8 @@ def _run(chosen: Sequence[Plan], options: argparse.Namespace) -> int:
             if result.failure:
                 progress.clear()
                 print(f"seed {result.plan.seed} failed", flush=True)
-    finally:  # record the finished seeds even after an interruption
+    finally:
         progress.close()
-        if options.ledger and ran:
-            ledger.add(options.ledger, ledger.summed(ran))
-            if document.DOCUMENT.exists():  # only in a source checkout
-                document.write("simulated", ledger.table(ledger.read(options.ledger)))
     ran.sort(key=lambda result: result.plan.seed)
     print(summary(ran, time.monotonic() - started))
     failed = [result for result in ran if result.failure]

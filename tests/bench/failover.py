@@ -32,7 +32,7 @@ from tests.bench.failover_clients import OK, Clients, Outcomes
 from tests.bench.servers import BUILD, etcd_version, machine
 from tests.harness.client import AsyncClient
 from tests.harness.cluster import Cluster
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.upgrade.versions import RELEASES, unpack
 
 PUTS = 20
@@ -203,7 +203,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--errors", type=int, default=ERRORS, help="under streams (%(default)s)")
     parser.add_argument("--release", choices=RELEASES, help="also measure this release of kvstore")
     parser.add_argument("--only", choices=["kvstore", "etcd"], help="measure one server alone")
-    parser.add_argument("--etcd", default=distro_binary("etcd"), help="path of etcd's program")
+    parser.add_argument("--etcd", default=etcd_binary("etcd"), help="path of etcd's program")
     return parser.parse_args(arguments)
 
 

@@ -3,7 +3,7 @@ defragmented.
 
 All of it happens under a steady load of writes, on members with limited memory and with disks that
 are 60 % full, here and with real etcd. What the clients notice is the result. Needs root, for the
-limits.
+limits. etcd needs ``--memory=3072``.
 """
 
 import argparse
@@ -19,7 +19,6 @@ from typing import Any
 
 import grpc
 
-from jepsen import document
 from kvstore.nemesis.faults import power_disk
 from kvstore.nemesis.faults.power_disk import Disk, DiskError
 from kvstore.pb import rpc_pb2
@@ -223,7 +222,6 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--memory", type=int, default=MEMORY_MIB, help="MiB (%(default)s)")
     parser.add_argument("--disk", type=int, default=DISK_MIB, help="MiB (%(default)s)")
     parser.add_argument("--only", choices=["kvstore", "etcd"], help="measure one server alone")
-    parser.add_argument("--write", action="store_true", help=f"write into {document.DOCUMENT}")
     return parser.parse_args(arguments)
 
 
@@ -260,8 +258,6 @@ def main(arguments: Sequence[str] | None = None) -> int:
     text += table(ours[0], etcd[0])
     text += "".join(f"\n\n{why}" for why in (ours[1], etcd[1]) if why)
     print(text)
-    if options.write:
-        document.write("large", text)
     return int(bool(ours[1]))
 
 

@@ -13,7 +13,7 @@ from kvstore.cluster.processes.launch import free_ports
 from kvstore.testing import Cluster, wait_until
 from tests.cli.here import kvstore, output
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
-from tests.client.peers import etcd_binary
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.etcd(links=False)
 

@@ -1,7 +1,6 @@
 """Commands neither delete nor overwrite files that they did not make."""
 
 import os
-import sys
 from pathlib import Path
 
 import pytest
@@ -11,7 +10,6 @@ from kvstore.cli.main import main
 from kvstore.cluster.processes.launch import PROGRAM
 from tests.harness.chaos import chaos_here
 from tests.harness.cluster import Cluster
-from tests.harness.snapshots import run
 
 
 @pytest.mark.medium
@@ -58,11 +56,3 @@ def test_chaos_does_not_overwrite_results(tmp_path: Path, name: str) -> None:
     code, output = chaos_here(tmp_path)
     assert (code, name in output) == (2, True)
     assert (tmp_path / name).read_text() == "mine"
-
-
-@pytest.mark.long
-def test_soak_works_beside_earlier_results(tmp_path: Path) -> None:
-    (tmp_path / "summary.txt").write_text("mine")
-    done = run(sys.executable, "-m", "jepsen", "soak", "--minutes=1e-12", f"--out={tmp_path}")
-    assert f"in {tmp_path}/soak-" in done.stdout
-    assert (tmp_path / "summary.txt").read_text() == "mine"

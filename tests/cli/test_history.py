@@ -1,7 +1,6 @@
 """``kvstore history`` as a real process, against kvstore and etcd."""
 
 import json
-import os
 import subprocess
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,12 +12,12 @@ from kvstore.client import Client, Event
 from kvstore.cluster.cluster import PROGRAM, Cluster
 from kvstore.cluster.processes.launch import free_ports
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment, on_terminal
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.long
 
 PATIENT = ("--dial-timeout=60s", "--command-timeout=60s")
-PROGRAMS = {"kvstore": PROGRAM, "etcd": (os.environ.get("ETCD_BIN") or distro_binary("etcd"),)}
+PROGRAMS = {"kvstore": PROGRAM, "etcd": (etcd_binary("etcd"),)}
 ONE_SERVER = pytest.mark.parametrize("cluster", ["kvstore"], indirect=True)
 """For tests of how the command prints, which does not depend on the server."""
 

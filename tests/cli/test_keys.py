@@ -17,13 +17,13 @@ import pytest
 from kvstore.cli.main import main
 from kvstore.client import Client
 from kvstore.cluster.cluster import Cluster
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.medium
 
 ROOT = Path(__file__).parents[2]
 KVSTORE = (sys.executable, "-m", "kvstore")
-ETCDCTL = (distro_binary("etcdctl"),)
+ETCDCTL = (etcd_binary("etcdctl"),)
 CTRL_C = 130
 HANGS_S = 60.0
 

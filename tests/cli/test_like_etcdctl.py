@@ -11,7 +11,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
 from tests.cli.etcdctl_output import ASCII_FRAMES, comparable, plain
 from tests.cli.here import kvstore
-from tests.client.peers import etcd_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.etcdctl import run_etcdctl
 
 pytestmark = pytest.mark.medium

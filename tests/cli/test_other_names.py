@@ -18,9 +18,9 @@ from tests.cli.drawn.comparison import HASTY, Result, compare, listed_difference
 from tests.cli.drawn.lines import Line
 from tests.cli.drawn.twins import PATIENT, Twins, link
 from tests.cli.terminal import HANGS_S, clean_environment
-from tests.client.peers import etcd_binary
 from tests.docs.pages import ROOT
 from tests.harness.cluster import Cluster
+from tests.harness.etcd_programs import etcd_binary
 
 
 def run(program, line, cluster=None):

@@ -139,7 +139,6 @@ def test_flags_may_precede_the_command(
         ("kvstore chaos --network proxeis", "proxies"),
         ("kvstore chaos --faults=kil", "kill"),
         ("jepsen chaso", "chaos"),
-        ("jepsen soak --minuets 1", "--minutes"),
     ],
 )
 def test_the_real_programs_suggest(words: str, meant: str) -> None:

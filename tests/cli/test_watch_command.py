@@ -9,7 +9,7 @@ import pytest
 
 from tests.cli.here import kvstore
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
-from tests.client.peers import etcd_binary
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = [pytest.mark.medium, pytest.mark.etcd(links=False)]
 

@@ -14,7 +14,8 @@ from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.testing import Cluster
 from tests.client import simulated
 from tests.client.bridge import Bridge, running_loop
-from tests.client.peers import WAIT_S, etcd_binary
+from tests.client.peers import WAIT_S
+from tests.harness.etcd_programs import etcd_binary
 
 
 def pytest_generate_tests(metafunc):

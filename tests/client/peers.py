@@ -1,17 +1,12 @@
 """etcd's own programs, and waiting for what they do."""
 
 import contextlib
-import os
 import subprocess
 
 from kvstore.cluster.processes.launch import wait_until
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 WAIT_S = 60
-
-
-def etcd_binary(name):
-    return os.environ.get(f"{name.upper()}_BIN") or distro_binary(name)
 
 
 def eventually(condition):

@@ -4,7 +4,6 @@ The protocol is JSON with a null byte behind each message: commands with a numbe
 same, and events between them. Descriptors 3 and 4 of the browser are its two ends.
 """
 
-import base64
 import json
 import os
 import select
@@ -84,12 +83,6 @@ class Browser:
         self._call("Emulation.setDeviceMetricsOverride", **screen)
         scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
         self._call("Emulation.setEmulatedMedia", features=[scheme])
-
-    def screenshot(self, path: Path, height: int, top: int = 0) -> None:
-        """Save `height` pixels of the page as PNG."""
-        clip = {"x": 0, "y": top, "width": self.run("innerWidth"), "height": height, "scale": 1}
-        answer = self._call("Page.captureScreenshot", clip=clip, captureBeyondViewport=True)
-        path.write_bytes(base64.b64decode(answer["data"]))
 
     def _attach(self) -> None:
         pages = self._call("Target.getTargets")["targetInfos"]

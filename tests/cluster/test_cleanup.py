@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.testing import Cluster, wait_until
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.medium
 
@@ -64,7 +64,7 @@ def servers_in(directory: Path) -> list[str]:
 )
 def test_nothing_outlives_pytest(tmp_path: Path, target: str, number: int, server: str) -> None:
     # nohup, or the kernel's SIGHUP to an orphaned group would end the paused member for us.
-    program = ("nohup", *WRAPPER, *(PROGRAM if server == "kvstore" else [distro_binary("etcd")]))
+    program = ("nohup", *WRAPPER, *(PROGRAM if server == "kvstore" else [etcd_binary("etcd")]))
     (tmp_path / "test_it.py").write_text(HANGING_TEST.format(program=program))
     (tmp_path / "pytest.ini").touch()
     data, pid = tmp_path / "data", tmp_path / "pid"

@@ -12,7 +12,7 @@ from kvstore.server.flags.table import BY_ENV, Kind, Status
 from kvstore.testing import Cluster
 from tests.cli.local_process import local
 from tests.harness.chaos import chaos_here
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.http_client import ask
 
 SERVER = BY_ENV | DEPRECATED_BY_ENV
@@ -146,7 +146,7 @@ def test_a_fixture_leaves_a_real_cluster_alone(beside_a_real_cluster, pytester):
 
 @pytest.mark.long
 def test_etcd_and_its_restore_leave_a_real_cluster_alone(beside_a_real_cluster, tmp_path):
-    with Cluster(1, tmp_path, program=[distro_binary("etcd")]) as cluster:
+    with Cluster(1, tmp_path, program=[etcd_binary("etcd")]) as cluster:
         cluster.start()
         cluster.rollback(cluster.snapshot())
         assert noticed(cluster.members[0].log_path) == {"ETCD_MAX_TXN_OPS"}
@@ -166,7 +166,7 @@ def test_kvstore_local_leaves_a_real_cluster_alone(beside_a_real_cluster, tmp_pa
 @pytest.mark.long
 def test_chaos_leaves_a_real_cluster_alone(beside_a_real_cluster, tmp_path):
     options = ("--size=1", "--steps=delay@1", "--loop", "--check=kvstore del precious")
-    program = (distro_binary("etcdctl"), "--command-timeout=60s", "put", "a", "b")
+    program = (etcd_binary("etcdctl"), "--command-timeout=60s", "put", "a", "b")
     code, output = chaos_here(tmp_path / "out", *options, "--", *program)
     assert code == 0, output
     assert noticed(tmp_path / "out/members/m0.log") == {"ETCD_MAX_TXN_OPS"}

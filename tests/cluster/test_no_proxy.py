@@ -17,7 +17,7 @@ from kvstore.cluster.processes.no_proxy import PROXIES, exemptions
 from kvstore.testing import Cluster
 from tests.cli.local_process import local
 from tests.harness.chaos import chaos_here
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 NAMES = [*PROXIES, *map(str.upper, PROXIES)]
 LISTS = ("no_proxy", "NO_PROXY", "no_grpc_proxy")
@@ -85,7 +85,7 @@ def test_other_clients_reach_a_running_cluster(dead_proxy, tmp_path, lists):
         with gateway.session:
             gateway.put("etcd3gw", "")
         environment = child_environment({"ETCDCTL_ENDPOINTS": endpoint})
-        etcdctl = [distro_binary("etcdctl"), "--command-timeout=60s", "put", "etcdctl", "1"]
+        etcdctl = [etcd_binary("etcdctl"), "--command-timeout=60s", "put", "etcdctl", "1"]
         for command in (["sh", "-c", CURL], etcdctl):
             subprocess.run(command, env=environment, check=True)
         assert cluster.client().get("", prefix=True).count == 4

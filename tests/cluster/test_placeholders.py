@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.processes.placeholders import names_in
 from kvstore.cluster.processes.program import Addresses, connect
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 VALUES = {"endpoints": "127.0.0.1:1", "urls": "http://127.0.0.1:1", "copy": "1"}
 NAMES = st.sampled_from(sorted(VALUES))
@@ -105,7 +105,7 @@ def run(command, endpoints, path):
 
 @pytest.mark.medium
 def test_etcdctl_takes_the_flag_and_every_other_client_keeps_the_variable(shared_etcd):
-    binary = distro_binary("etcdctl")
+    binary = etcd_binary("etcdctl")
     path = f"{os.path.dirname(binary)}{os.pathsep}{os.defpath}"
     show = "printenv ETCDCTL_ENDPOINTS"
     calls = "import os; os.system('etcdctl --endpoints {urls} lock a printenv ETCDCTL_ENDPOINTS')"

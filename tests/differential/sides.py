@@ -4,7 +4,6 @@ Each is a cluster of real processes, spoken to with the same bytes over gRPC. Wh
 any judgement of an answer.
 """
 
-import os
 import shutil
 import tempfile
 import threading
@@ -19,7 +18,7 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.pb import rpc_pb2
 from tests.harness.cluster import Cluster
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 ANSWER_SECONDS = 60.0
 """How long any answer may take: generous, the machine may be busy."""
@@ -175,14 +174,9 @@ class Side:
         return found
 
 
-def reference_program() -> str:
-    """The etcd to compare with: ``ETCD_BIN``, or the one from PyPI."""
-    return os.environ.get("ETCD_BIN") or distro_binary("etcd")
-
-
 def reference_side() -> Side:
     """Real etcd, one node, not started yet."""
-    return Side("etcd", 1, (reference_program(),), [])
+    return Side("etcd", 1, (etcd_binary("etcd"),), [])
 
 
 def our_side() -> Side:

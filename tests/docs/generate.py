@@ -4,7 +4,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from tests.conformance import report as conformance
-from tests.docs import api, checks, commands, faults, flags, limits, metrics, results
+from tests.docs import api, checks, commands, faults, flags, limits, metrics
 
 ROOT = Path(__file__).parents[2]
 PAGES: Mapping[str, Callable[[], str]] = {
@@ -19,7 +19,6 @@ PAGES: Mapping[str, Callable[[], str]] = {
     "docs/reference/flags.md": flags.render,
     "docs/reference/limits.md": limits.render,
     "docs/reference/metrics.md": metrics.render,
-    "jepsen/results/README.md": results.render,
 }
 
 if __name__ == "__main__":

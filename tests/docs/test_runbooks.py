@@ -7,9 +7,9 @@ import shutil
 
 import pytest
 
-from tests.client.peers import etcd_binary
 from tests.docs.pages import blocks, command, commands
 from tests.docs.terminal import BUMP, READY
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.long
 

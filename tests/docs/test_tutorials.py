@@ -176,7 +176,7 @@ def test_the_commands_for_tls_and_users_work(terminal):
 
 
 def test_the_command_that_simulates_the_server_ends_as_shown(terminal):
-    terminal.run(command("docs/reliability.md", "make sim"))
+    terminal.run(command("docs/internals/reliability.md", "make sim"))
 
 
 def test_the_narrowed_command_finds_the_bug_in_etcds_elections_as_shown(terminal):

@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from tests.e2e.certificates import Authority
 from tests.harness.cluster import Cluster, reference_under_test
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 PATIENCE_S = 60
 TOKEN = "a-token-of-its-own"
@@ -52,7 +52,7 @@ def members(service: Cluster, folder: Path, size: int, *flags: str) -> Discovere
 
 @pytest.mark.parametrize(
     "program",
-    [PROGRAM, pytest.param((distro_binary("etcd"),), marks=pytest.mark.long)],
+    [PROGRAM, pytest.param((etcd_binary("etcd"),), marks=pytest.mark.long)],
     ids=["ours", "etcd"],
 )
 def test_a_cluster_forms_under_a_token_and_later_starts_need_it_no_more(
@@ -133,7 +133,7 @@ def test_a_service_that_is_down_is_waited_for(service: Cluster, tmp_path: Path) 
 
 @pytest.mark.long
 def test_users_and_passwords_are_sent_to_the_service(tmp_path: Path) -> None:
-    with discovery_service(tmp_path / "service", (distro_binary("etcd"),)) as service:
+    with discovery_service(tmp_path / "service", (etcd_binary("etcd"),)) as service:
         for words in (
             ["user", "add", "root:secret"],
             ["role", "add", "root"],
@@ -168,7 +168,7 @@ def test_the_certificate_flags_alone_turn_tls_on(tmp_path: Path) -> None:
         "--client-cert-auth",
     ]
     ours = [f"--cacert={authority.ca}", f"--cert={own_cert}", f"--key={own_key}"]
-    with Cluster(1, folder, program=(distro_binary("etcd"),), flags=secure) as service:
+    with Cluster(1, folder, program=(etcd_binary("etcd"),), flags=secure) as service:
         endpoint = f"https://{service.endpoints[0]}"
         service.launch(0, f"--listen-client-urls={endpoint}", f"--advertise-client-urls={endpoint}")
 

@@ -1,4 +1,4 @@
-"""Keys and values with the real etcdctl 3.5.1 and 3.4 against three real members.
+"""Keys and values with the real etcdctl 3.5 and 3.4 against three real members.
 
 Each test uses keys under its own name, so they share one cluster and run in any order.
 """

@@ -1,4 +1,4 @@
-"""Watches, leases, compaction and the cluster's state with the real etcdctl 3.5.1 and 3.4.
+"""Watches, leases, compaction and the cluster's state with the real etcdctl 3.5 and 3.4.
 
 Each test uses keys under its own name. A compaction ends the past of all keys, so every watch and
 read of the past stays within its own test.

@@ -10,7 +10,7 @@ import pytest
 from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from tests.bench.floods import run_flood, write_keys
 from tests.harness.cluster import Cluster, reference_under_test
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.server.http2.rules import RANGE_PATH, broken
 
 pytestmark = [
@@ -56,7 +56,7 @@ def test_a_flooded_leader_stays_in_office_and_writes_go_on(tmp_path: Path, name:
 
 def test_etcd_breaks_more_rules_of_http2(tmp_path: Path) -> None:
     found = {}
-    for name, program in (("kvstore", PROGRAM), ("etcd", (distro_binary("etcd"),))):
+    for name, program in (("kvstore", PROGRAM), ("etcd", (etcd_binary("etcd"),))):
         with Cluster(1, tmp_path / name, program=program) as cluster:
             cluster.start()
             host, port = cluster.endpoints[0].rsplit(":", 1)

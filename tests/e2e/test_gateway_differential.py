@@ -16,7 +16,7 @@ import pytest
 
 from kvstore.cluster.processes.launch import PROGRAM
 from tests.harness.cluster import Cluster
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.fixtures import seeds
 from tests.harness.http_client import Response, ask
 
@@ -35,7 +35,7 @@ def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ports]:
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(Cluster(1, tmp_path_factory.mktemp(name), program))
-            for name, program in (("etcd", (distro_binary("etcd"),)), ("ours", PROGRAM))
+            for name, program in (("etcd", (etcd_binary("etcd"),)), ("ours", PROGRAM))
         ]
         for cluster in clusters:
             cluster.launch(0)

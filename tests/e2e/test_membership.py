@@ -17,7 +17,8 @@ import pytest
 from kvstore.pb import health_pb2
 from tests.harness.client import AsyncClient, Client, prefix_end, write_until
 from tests.harness.cluster import reference_under_test
-from tests.harness.etcdctl import distro_binary, ok
+from tests.harness.etcd_programs import etcd_binary
+from tests.harness.etcdctl import ok
 from tests.harness.growing import UNHEALTHY, GrowingCluster, rejected, until_true
 from tests.harness.load import reached
 from tests.harness.prometheus import scrape
@@ -501,7 +502,7 @@ def test_cluster_of_etcd_is_not_joined(tmp_path: Path) -> None:
     if reference_under_test():
         pytest.skip("etcd may join etcd")
     with GrowingCluster(1, tmp_path) as cluster:
-        ours, cluster.program = cluster.program, (distro_binary("etcd"),)
+        ours, cluster.program = cluster.program, (etcd_binary("etcd"),)
         cluster.start()
         joiner = cluster.add()
         cluster.program = ours

@@ -17,7 +17,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.observability.metric_table import SPECS
 from tests.harness.client import put_op
 from tests.harness.cluster import Cluster, reference_under_test
-from tests.harness.etcdctl import distro_binary, ok
+from tests.harness.etcd_programs import etcd_binary
+from tests.harness.etcdctl import ok
 from tests.harness.prometheus import Scrape, increase, scrape
 
 PATIENCE_S = 60
@@ -59,7 +60,7 @@ def test_names_types_labels_and_buckets_are_those_of_a_real_etcd(
     cluster: Cluster, tmp_path: Path
 ) -> None:
     """Both get the same requests first, so that metrics with labels have series."""
-    etcd = (distro_binary("etcd"),)
+    etcd = (etcd_binary("etcd"),)
     with Cluster(1, tmp_path, program=etcd, flags=["--metrics=extensive"]) as reference:
         reference.start()
         for one in (reference, cluster):

@@ -5,7 +5,6 @@ snapshots are compared with a real etcd that has the same certificates (``ETCD_B
 """
 
 import itertools
-import os
 import re
 import ssl
 import subprocess
@@ -33,14 +32,15 @@ from kvstore.cluster.processes.launch import START_S, wait_until
 from kvstore.pb import rpc_pb2
 from kvstore.tls.certificates import CLIENT_USAGE, PEER_USAGE, YEAR, Authority, Pair
 from tests.harness.cluster import reference_under_test
-from tests.harness.etcdctl import distro_binary, error, ok
+from tests.harness.etcd_programs import etcd_binary
+from tests.harness.etcdctl import error, ok
 from tests.harness.secure import HERE, PASSWORD, SecureCluster, make
 from tests.harness.snapshots import ETCDUTL, restore, restore_here, save
 from tests.server.auth.matrix_world import FAST_LOGIN
 
 pytestmark = pytest.mark.skipif(reference_under_test(), reason="compares this project with etcd")
 
-ETCD = (os.environ.get("ETCD_BIN") or distro_binary("etcd"),)
+ETCD = (etcd_binary("etcd"),)
 CALL_S = 20.0
 PAUSE_S = 0.01
 """Between two writes of an application."""

@@ -20,7 +20,7 @@ from kvstore.pb import election_pb2, rpc_pb2
 from kvstore.server.watch.history import CATCH_UP_BYTES, CATCH_UP_REVISIONS, SHORT_EVENTS
 from tests.harness.client import prefix_end, put_op
 from tests.harness.cluster import Cluster
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.http_client import LineStream
 from tests.harness.locks import Locks
 from tests.harness.sampling import around
@@ -45,7 +45,7 @@ Open = Callable[..., Iterator[Any]]
 def server(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Cluster]:
-    program = (distro_binary("etcd"),) if request.param == "etcd" else PROGRAM
+    program = (etcd_binary("etcd"),) if request.param == "etcd" else PROGRAM
     flags = ["--unsafe-no-fsync", "--experimental-watch-progress-notify-interval=300ms"]
     with Cluster(1, tmp_path_factory.mktemp(request.param), program, flags) as running:
         running.start()

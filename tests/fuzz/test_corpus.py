@@ -9,12 +9,11 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.fuzz.attempt import MAX_BYTES, Target, TooLarge, TooSlow, attempt
-from jepsen.fuzz.inputs import joined, pieces
-from jepsen.fuzz.table import TARGETS
-from tests.harness.chaos import jepsen_here
+from tests.fuzz.attempt import MAX_BYTES, Target, TooLarge, TooSlow, attempt
+from tests.fuzz.cli import FOUND, main
+from tests.fuzz.inputs import joined, pieces
+from tests.fuzz.table import TARGETS
 
-FOUND = Path(__file__).parent / "found"
 FINDS = sorted(path for path in FOUND.glob("*/*") if path.is_file())
 
 
@@ -68,5 +67,5 @@ def test_pieces_come_back_as_they_were_joined() -> None:
 
 
 def test_an_unknown_target_is_refused_with_the_known_ones(capsys) -> None:
-    assert jepsen_here("fuzz", "http3") == 2
+    assert main(["http3"]) == 2
     assert "'http3' is not one of http2-frames, " in capsys.readouterr().err

@@ -13,11 +13,12 @@ from pathlib import Path
 
 import pytest
 
-from jepsen.hunts.base import Server
-from jepsen.hunts.processes import ConnectedCluster
 from kvstore.cluster.processes.launch import PROGRAM, START_S, wait_until
+from kvstore.cluster.processes.server_version import ask
 from tests.harness.client import Client
-from tests.harness.etcdctl import EtcdctlStream, distro_binary, run_etcdctl
+from tests.harness.etcd_programs import etcd_binary
+from tests.harness.etcdctl import EtcdctlStream, run_etcdctl
+from tests.harness.processes import ConnectedCluster
 
 WRITES_PER_CHECK = 50
 _LOG_LIMITS = re.compile(r"--snapshot-(?:count|catchup-entries)=(\d+)")
@@ -28,8 +29,8 @@ def reference_under_test() -> bool:
     return os.environ.get("E2E_PROGRAM") == "etcd"
 
 
-def _reference() -> str:
-    return os.environ.get("ETCD_BIN") or distro_binary("etcd")
+def program_under_test() -> tuple[str, ...]:
+    return (etcd_binary("etcd"),) if reference_under_test() else PROGRAM
 
 
 class Cluster(ConnectedCluster):
@@ -45,7 +46,7 @@ class Cluster(ConnectedCluster):
         flags: Sequence[str] = (),
         token: str = "e2e",
     ) -> None:
-        chosen = program or ((_reference(),) if reference_under_test() else PROGRAM)
+        chosen = program or program_under_test()
         flags = (f"--initial-cluster-token={token}", *flags)
         super().__init__(size, directory, program=chosen, flags=flags, links=False)
 
@@ -124,10 +125,16 @@ class Cluster(ConnectedCluster):
         return int(self.client(0).get(key.encode()).kvs[0].mod_revision)
 
 
+def graduated_flag(name: str, value: object) -> str:
+    """Spell a flag that was experimental before etcd 3.6. 3.7 refuses the old name."""
+    version = ask(program_under_test(), "--version") if reference_under_test() else ""
+    is_experimental = re.search(r"etcd Version: 3\.[0-5]\.", version)
+    return f"--{'experimental-' if is_experimental else ''}{name}={value}"
+
+
 def progress_flag(interval: str) -> str:
     """The flag for periodic watch progress, as the program under test spells it."""
-    server = Server.of(_reference()) if reference_under_test() else Server()
-    return server.graduated_flag("watch-progress-notify-interval", interval)
+    return graduated_flag("watch-progress-notify-interval", interval)
 
 
 OURS_ONLY = pytest.mark.skipif(

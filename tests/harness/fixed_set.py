@@ -1,8 +1,8 @@
 """The tests that every run of CI has, besides the short ones.
 
-They are all medium tests, `LONG_TESTS`, and the tests of upgrades. An upgrade test that has a case
-for each release runs only those of the first and the last. Together they may take about 15 minutes
-on two cores. ``--cpu-times`` shows what each costs.
+They are all medium tests, `LONG_TESTS`, the brief cases of the hunts, and the tests of upgrades. An
+upgrade test that has a case for each release runs only those of the first and the last. Together
+they may take about 15 minutes on two cores. ``--cpu-times`` shows what each costs.
 """
 
 import pytest
@@ -11,7 +11,7 @@ from tests.upgrade.versions import RELEASES
 
 LONG_TESTS = (
     # The simulator's checks can fail, and every mutant still applies.
-    "jepsen/mutants/test_mutants.py",
+    "mutants/written/test_mutants.py",
     # Running a cluster locally, and repairing it.
     "docs/test_tutorials.py::test_the_readme_starts_a_cluster_that_survives_its_leader",
     "docs/test_tutorials.py::test_the_commands_for_a_local_cluster_work",
@@ -22,6 +22,7 @@ LONG_TESTS = (
     "cli/repair/test_printed_steps.py::test_data_that_is_deleted_whole_while_in_use",
     "package/test_installed.py::test_the_declared_floors_work",
     # Connecting with etcdctl, kube-apiserver and Python.
+    "clients/test_etcd_programs.py",
     "e2e/test_etcdctl.py",
     "e2e/test_etcdctl_cluster.py",
     "e2e/test_secure_cluster.py::test_members_restart_one_by_one_while_users_work",
@@ -36,17 +37,18 @@ LONG_TESTS = (
     "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[kill-",
     "jepsen/episodes/test_runs.py::test_kvstore_passes_an_episode_of_each_fault[restore-",
     "jepsen/power/test_power.py",
-    "bench/repairs/conditions/test_slow_disks.py",
+    "differential/conditions/test_slow_disks.py",
     "e2e/test_faults.py",
     "e2e/test_rolling_restart.py",
     "e2e/test_watch_failover.py::test_etcdctl_sees_every_event_once",
-    "scenarios/",
+    "regressions/scenarios/",
+    "regressions/hunts/test_watches.py",
     "server/storage/",
     # Users' programs under faults.
     "docs/test_tutorials.py::test_the_readmes_test_fails_as_shown",
-    "kvstore/testing/chaos/test_examples.py::test_the_bug_is_found",
-    "kvstore/testing/chaos/test_examples.py::test_the_twin_passes[cache]",
-    "kvstore/testing/chaos/test_examples.py::test_the_twin_passes[invoices]",
+    "testing/chaos/test_examples.py::test_the_bug_is_found",
+    "testing/chaos/test_examples.py::test_the_twin_passes[cache]",
+    "testing/chaos/test_examples.py::test_the_twin_passes[invoices]",
 )
 """Each entry stands for the tests whose id, after ``tests/``, begins with it."""
 RELEASES_IN_BETWEEN = list(RELEASES)[1:-1]
@@ -55,7 +57,8 @@ RELEASES_IN_BETWEEN = list(RELEASES)[1:-1]
 def includes(item: pytest.Item) -> bool:
     name = item.nodeid.removeprefix("tests/")
     is_medium = item.get_closest_marker("medium") and not item.get_closest_marker("long")
-    if is_medium or name.startswith(LONG_TESTS):
+    is_brief_hunt = name.startswith("regressions/hunts/") and name.endswith("[brief]")
+    if is_medium or is_brief_hunt or name.startswith(LONG_TESTS):
         return True
     return name.startswith("upgrade/") and not _is_for_a_release_in_between(item)
 

@@ -13,12 +13,12 @@ from kvstore.cli.main import main
 from kvstore.pb import rpc_pb2
 from tests.harness.client import Client, delete_op, put_op
 from tests.harness.cluster import Cluster
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 TTL_S = 3600
-ETCDUTL = (distro_binary("etcdutl"), "snapshot")
+ETCDUTL = (etcd_binary("etcdutl"), "snapshot")
 OURS = (sys.executable, "-m", "kvstore", "snapshot")
-ETCD = (distro_binary("etcd"),)
+ETCD = (etcd_binary("etcd"),)
 KEEP_HISTORY = "--bump-revision=0"
 BULK_KEYS = 700
 """Three fill a page: enough for several branch pages in a bbolt file; looked at once only."""

@@ -16,7 +16,7 @@ from kvstore.cluster.proxies.rpcs import own_user
 from kvstore.nemesis.driver import start_cluster
 from kvstore.system import procfs
 from kvstore.testing.chaos.plan import Plan
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.linux import only_on_linux
 
 NOBODY = 65534
@@ -101,7 +101,7 @@ def test_clients_work_with_or_without_the_certificate_variables(run, monkeypatch
         monkeypatch.setenv(name, run[2][name])
     with Client(timeout_s=60) as client:
         client.put("a", "b")
-    etcdctl = [os.environ.get("ETCDCTL_BIN") or distro_binary("etcdctl"), "--command-timeout=60s"]
+    etcdctl = [etcd_binary("etcdctl"), "--command-timeout=60s"]
     assert subprocess.check_output([*etcdctl, "del", "a"]) == b"1\n"
     subprocess.run([*etcdctl, "endpoint", "status", "--cluster"], check=True)
 

@@ -5,16 +5,16 @@ import re
 
 import pytest
 
-UNITS_S = {"minutes": 60, "days": 86_400}
+UNITS_S = {"days": 86_400}
 
 
-@pytest.mark.parametrize("module", ["cli.arguments", "simulator.cli", "soak.cli", "fuzz.cli"])
+@pytest.mark.parametrize("module", ["cli.arguments", "simulator.cli"])
 def test_a_duration_may_have_a_unit(module):
     durations = [
         action
         for action in importlib.import_module(f"jepsen.{module}").parser()._actions
         if action.type
-        and re.search("seconds|minutes|days", f"{action.dest} {action.metavar} {action.help}", re.I)
+        and re.search("seconds|days", f"{action.dest} {action.metavar} {action.help}", re.I)
     ]
     assert durations
     for action in durations:

@@ -8,7 +8,7 @@ from tests.harness.chaos import ENVIRONMENT, chaos
 from tests.kube.control_plane import without_controllers
 
 ROOT = Path(__file__).parents[2]
-WIDGETS = ROOT / "tests" / "bench" / "operators" / "widgets.yaml"
+WIDGETS = ROOT / "tests" / "detection" / "operators" / "widgets.yaml"
 SAMPLE = "{apiVersion: example.test/v1, kind: Widget, metadata: {name: %s}, spec: {size: %s}}"
 
 

@@ -16,7 +16,7 @@ if WHY_NOT := missing():
     pytest.skip(WHY_NOT, allow_module_level=True)
 
 PROGRAM = (sys.executable, Path(__file__).with_name("controllers.py"))
-WIDGETS = Path(__file__).parents[1] / "bench" / "operators" / "widgets.yaml"
+WIDGETS = Path(__file__).parents[1] / "detection" / "operators" / "widgets.yaml"
 
 
 def run(tmp_path, *words):

@@ -15,7 +15,7 @@ if WHY_NOT := missing():
 
 pytestmark = pytest.mark.long
 ROOT = Path(__file__).parents[2]
-WIDGETS = ROOT / "tests" / "bench" / "operators" / "widgets.yaml"
+WIDGETS = ROOT / "tests" / "detection" / "operators" / "widgets.yaml"
 SAMPLE = "{apiVersion: example.test/v1, kind: Widget, metadata: {name: w}, spec: {mapName: w-map}}"
 ONLY_ONE = """\
         x-kubernetes-validations: [{rule: "self.metadata.name == 'w'", message: only w is allowed}]

@@ -20,7 +20,7 @@ if WHY_NOT := missing() or "; ".join(LACKING):
     pytest.skip(WHY_NOT, allow_module_level=True)
 
 WAIT = "--timeout=110s"
-WIDGETS = Path(__file__).parents[1] / "bench" / "operators" / "widgets.yaml"
+WIDGETS = Path(__file__).parents[1] / "detection" / "operators" / "widgets.yaml"
 POD = {"containers": [{"name": "main", "image": "none"}]}
 
 

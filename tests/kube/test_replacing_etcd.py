@@ -11,7 +11,8 @@ import pytest
 import yaml
 
 from kvstore.cluster.processes.launch import START_S, wait_until
-from tests.harness.etcdctl import distro_binary, ok
+from tests.harness.etcd_programs import etcd_binary
+from tests.harness.etcdctl import ok
 from tests.harness.secure import SecureCluster, make
 from tests.kube.control_plane import ControlPlane, missing
 from tests.package import environments
@@ -20,7 +21,7 @@ from tests.package.environments import build_wheel, run
 if WHY_NOT := missing():
     pytest.skip(WHY_NOT, allow_module_level=True)
 
-ETCDUTL = os.environ.get("ETCDUTL_BIN") or distro_binary("etcdutl")
+ETCDUTL = etcd_binary("etcdutl")
 PROXY_KEYS = ("failure-wait", "refresh-interval", "dial-timeout", "write-timeout", "read-timeout")
 SAMPLE_KEYS = {
     **dict.fromkeys(("cors", "discovery", "discovery-proxy", "discovery-srv", "wal-dir")),

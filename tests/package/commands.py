@@ -105,7 +105,7 @@ def look_after(user: Environment, flags: str) -> None:
 
 def inject_faults(user: Environment) -> None:
     """Run a simulation and a real cluster under faults."""
-    assert "failed: none" in user.run(f"{SHORT_SIM} --seeds=2 --jobs=2 --ledger=ledger.tsv")
+    assert "failed: none" in user.run(f"{SHORT_SIM} --seeds=2 --jobs=2")
     faults = "--seconds=2 --fault-seconds=0.5 --pause-seconds=0.5 --faults=kill"
     user.run(f"kvstore chaos --seed=1 {faults} --workloads=register --out=run", *VALID_OR_UNKNOWN)
     assert "linearizable" in (user.home / "run/report.html").read_text()
@@ -113,16 +113,10 @@ def inject_faults(user: Environment) -> None:
     assert "lose-answer" in user.run(f"kvstore chaos --size=1 --faults=lose-answer {program}", 1)
 
 
-def use_the_other_tools(user: Environment) -> None:
-    """Run the remaining tools. `check` reads the history that `inject_faults` left."""
+def check_again(user: Environment) -> None:
+    """Judge the history that `inject_faults` left."""
     user.run(f"{JEPSEN} check run --report=again.html", *VALID_OR_UNKNOWN)
     assert "linearizable" in (user.home / "again.html").read_text()
-    assert "0 of 1 found" in user.run(f"{JEPSEN} hunts --only=CVE-2023-32082 --json=hunts.json")
-    assert "Found: 0 in kvstore" in user.run(f"{JEPSEN} hunts --table --json=hunts.json")
-    # A round lasts until its first faults have ended, and those of this seed are quick.
-    soak = user.run(f"{JEPSEN} soak --seed=6 --minutes=0.03 --chaos-seconds=2", *VALID_OR_UNKNOWN)
-    assert "left out: power cuts" in soak
-    assert "chaos: 1 runs" in soak
 
 
 def ask_for_the_impossible(user: Environment) -> None:
@@ -130,12 +124,6 @@ def ask_for_the_impossible(user: Environment) -> None:
     for words, needed in {
         "power": "needs root",
         "chaos --network=namespaces": "need root",
-        "chaos --mutant=votes-twice": "source checkout",
-        "mutants": "source checkout",
-        "emptied raft": "source checkout",
-        "hunts --table": "--json",
-        "hunts --table --json=member.yml": "member.yml does not contain results",
-        "fuzz": "kvstore[fuzz]",
     }.items():
         assert needed in user.run(f"{JEPSEN} {words}", 2)
     for line in (
@@ -143,12 +131,7 @@ def ask_for_the_impossible(user: Environment) -> None:
         "kvstore snapshot restore backup.db --data-dir={}/new",
         f"kvstore local --size=1 --base-port={free_base_port()} --data-dir={{}}/new",
         "kvstore chaos --out={}",
-        JEPSEN + " soak --out={}",
-        JEPSEN + " sim --ledger={}/new",
         JEPSEN + " check run --report={}/pyvenv.cfg",
-        JEPSEN + " hunts --json={}/new",
-        JEPSEN + " hunts --out={}/new",
-        JEPSEN + " fuzz --corpus={}",
     ):
         refusal = user.run(line.format(user.prefix), 1, 2)
         assert "permission" in refusal.lower() and str(user.prefix) in refusal, refusal

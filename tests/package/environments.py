@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 from packaging.requirements import Requirement
 
-from jepsen.commands import end
 from kvstore.cluster.processes.launch import wait_until
+from tests.harness.process_groups import end
 
 ROOT = Path(__file__).parents[2]
 PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())

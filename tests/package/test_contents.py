@@ -10,7 +10,7 @@ from tests.package.environments import PIP, copy_source, run
 pytestmark = pytest.mark.long
 
 PACKAGES = ("jepsen", "kvstore", "raft")
-NOT_SHIPPED = ("jepsen/README.md", "jepsen/results/", "raft/README.md")
+NOT_SHIPPED = ("jepsen/README.md", "raft/README.md")
 QUICKLY = ("--no-deps", "--no-compile", "--no-build-isolation")
 """The `wheel` fixture builds in isolation, which shows that the build's requirements suffice."""
 

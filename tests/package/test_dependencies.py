@@ -33,5 +33,4 @@ def test_a_plain_install_has_every_package_that_the_code_imports() -> None:
     assert undeclared == {
         ("kvstore/testing/plugin.py", "pytest"),  # only pytest loads it
         ("kvstore/testing/simulation/plugin.py", "pytest"),  # a part of that plugin
-        ("jepsen/fuzz/process.py", "atheris"),  # the extra "fuzz"
     }

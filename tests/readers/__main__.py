@@ -7,7 +7,7 @@ from collections import Counter
 from concurrent.futures import ProcessPoolExecutor
 
 from kvstore.cluster.processes.launch import PROGRAM
-from tests.differential.sides import reference_program
+from tests.harness.etcd_programs import etcd_binary
 from tests.readers.mixes import MB, draw
 from tests.readers.verdict import compare
 
@@ -20,7 +20,7 @@ def main():
     parser.add_argument("--jobs", type=int, default=1, help="mixes at a time")
     parser.add_argument("--show", action="store_true", help="print the groups of each mix")
     arguments = parser.parse_args()
-    known = {None: PROGRAM, "etcd": [reference_program()]}
+    known = {None: PROGRAM, "etcd": [etcd_binary("etcd")]}
     program = known.get(arguments.program, [arguments.program, "server"])
     seeds = range(arguments.start, arguments.start + arguments.seeds)
     words, kinds = Counter(), Counter()

@@ -3,7 +3,7 @@
 from collections import Counter
 from dataclasses import dataclass
 
-from tests.differential.sides import reference_program
+from tests.harness.etcd_programs import etcd_binary
 from tests.readers.mixes import draw
 from tests.readers.play import play
 from tests.readers.reader import COMPLETE, NO_ANSWER
@@ -32,7 +32,7 @@ class Verdict:
 
 def compare(seed, program):
     mix = draw(seed)
-    etcd = play(mix, [reference_program()])
+    etcd = play(mix, [etcd_binary("etcd")])
     ours = play(mix, program)
     faults, untested = Counter(), Counter()
     compared = ended = 0

@@ -8,7 +8,7 @@ from collections import Counter
 
 import pytest
 
-from jepsen.simulator import cli, ledger
+from jepsen.simulator import cli
 from jepsen.simulator.operator_errors.refusals import REFUSALS
 from jepsen.simulator.operator_errors.run import DRAWN_APART, MISTAKES
 from jepsen.simulator.plan import Plan
@@ -48,13 +48,6 @@ def test_a_seed_gives_the_same_trace_in_another_process(capsys) -> None:
         check=True,
     )
     assert other.stdout == capsys.readouterr().out != ""
-
-
-def test_the_ledger_counts_runs_with_mistakes_apart(tmp_path, monkeypatch) -> None:
-    monkeypatch.chdir(tmp_path)
-    assert cli.main(["--mistakes", "--seeds=1", "--members=1", "--ledger=ledger.tsv"]) == 0
-    [line] = ledger.read(tmp_path / "ledger.tsv")
-    assert (line.kind, line.seeds, line.findings) == ("mistakes", 1, 0)
 
 
 def test_replacing_adds_no_member_to_a_cluster_that_its_initial_cluster_contradicts() -> None:

@@ -9,10 +9,10 @@ from collections import defaultdict
 
 import pytest
 
-from jepsen.mutants.registry import Sim, mutants
-from jepsen.mutants.simulation import simulate
 from kvstore.testing.simulation.machines.loop import Violation
-from tests.harness.recorded_seeds import recorded_seeds
+from tests.mutants.written.recorded_seeds import recorded_seeds
+from tests.mutants.written.registry import Sim, mutants
+from tests.mutants.written.simulation import simulate
 
 
 def recorded_runs():

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 SUITE = """
 import os, shlex, subprocess, pytest
@@ -105,7 +105,7 @@ def test_the_variables_lead_to_the_fixture_while_a_test_holds_it(
     monkeypatch.setenv("ETCDCTL_USER", "developer:secret")
     monkeypatch.setenv("ETCDCTL_COMMAND_TIMEOUT", "60s")
     pytester.makepyfile(
-        SUITE.format(etcdctl=str(distro_binary("etcdctl")), own=shared_etcd.endpoints[0])
+        SUITE.format(etcdctl=str(etcd_binary("etcdctl")), own=shared_etcd.endpoints[0])
     )
     done = pytester.runpytest_inprocess("-p", "no:cacheprovider")
     done.assert_outcomes(passed=15)

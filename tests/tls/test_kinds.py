@@ -1,7 +1,6 @@
 """Certificates get etcd's verdict, from clients and from servers. `ETCD_BIN` names another etcd."""
 
 import contextlib
-import os
 import re
 import shutil
 import socket
@@ -24,7 +23,7 @@ from kvstore.tls.contexts import ClientTls, ServerTls, TlsError
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.trust import MAX_CHAIN_BYTES, MAX_CHAIN_LENGTH
 from kvstore.tls.verify import Refused, check_revoked, identify
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.sampling import rest_long
 from tests.tls import kinds
 from tests.tls.handshakes import connect, showing, verdict, verdicts_on
@@ -76,7 +75,7 @@ def test_an_invalid_or_weak_certificate_is_refused_with_its_cause(maker: Maker, 
 def test_real_servers_agree_with_the_lists(maker: Maker, program: str, tmp_path: Path) -> None:
     cases = ACCEPTED | {name: kind for name, (kind, _) in REFUSED.items()}
     tls, (port, peer_port) = trusting(maker, *cases.values()), free_ports(2)
-    etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
+    etcd = etcd_binary("etcd")
     command = [
         *([etcd] if program == "etcd" else [sys.executable, "-m", "kvstore", "server"]),
         f"--data-dir={tmp_path / 'data'}",

@@ -1,7 +1,6 @@
 """Odd chains get etcd's verdict in both directions, or the manual says that they do not."""
 
 import contextlib
-import os
 import re
 import socket
 import ssl
@@ -16,7 +15,7 @@ from kvstore.tls import trust
 from kvstore.tls.contexts import ClientTls, ServerTls, peer_chain
 from kvstore.tls.settings import TlsSettings
 from kvstore.tls.verify import Refused, check_revoked
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.sampling import rest_long
 from tests.tls import oddities
 from tests.tls.forge import Cert, bundle, encoded
@@ -128,7 +127,7 @@ def test_a_revoked_serial_matches_with_either_sign_as_in_etcd() -> None:
 
 @pytest.mark.long
 def test_etcd_agrees_with_the_lists(tmp_path: Path) -> None:
-    etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
+    etcd = etcd_binary("etcd")
     version = subprocess.run([etcd, "--version"], capture_output=True, text=True).stdout
     refused = ADMITTED | {name: certificate for name, (certificate, _) in REFUSED.items()}
     if "go1.26" not in version:

@@ -12,7 +12,7 @@ from tests.cli.drawn.lines import Line, drawn_lines
 from tests.cli.drawn.twins import PATIENT, Twins
 from tests.cli.etcdctl_output import ASCII_FRAMES, comparable
 from tests.cli.terminal import clean_environment
-from tests.client.peers import etcd_binary
+from tests.harness.etcd_programs import etcd_binary
 
 HASTY = ("--command-timeout=500ms", "--dial-timeout=500ms")
 UNHURRIED = ("--command-timeout=20s", "--dial-timeout=20s")

@@ -11,7 +11,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster
 from tests.cli.drawn.lines import KEYS, LEASES, Line
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
-from tests.client.peers import etcd_binary, eventually
+from tests.client.peers import eventually
+from tests.harness.etcd_programs import etcd_binary
 
 PATIENT = ("--command-timeout=100s", "--dial-timeout=100s")
 

@@ -17,7 +17,8 @@ from tests.cli.here import run_here
 from tests.client.drawn import files
 from tests.client.drawn.choices import CHOICES, LENIENT, USUAL, Limit, Mistake
 from tests.client.drawn.members import PASSWORDS
-from tests.client.peers import WAIT_S, etcd_binary
+from tests.client.peers import WAIT_S
+from tests.harness.etcd_programs import etcd_binary
 
 REFUSAL_S = 0.3
 """Time for an etcdctl that is expected to fail, since it retries until its deadline."""

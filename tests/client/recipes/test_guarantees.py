@@ -17,9 +17,9 @@ from kvstore.client.namespace import Namespace
 from kvstore.client.recipes import barrier, queue, registration, semaphore
 from kvstore.testing import simulate
 from kvstore.testing.simulation import failure
-from tests.client.peers import etcd_binary
 from tests.client.recipes import programs
 from tests.harness.chaos import chaos_here
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.long
 SEEDS = int(os.environ.get("RECIPE_SEEDS", "4"))

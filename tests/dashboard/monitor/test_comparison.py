@@ -12,10 +12,11 @@ from kvstore.dashboard.monitor import comparison
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.monitor.member import MemberMonitor
 from kvstore.testing import Cluster, User
-from tests.client.peers import etcd_binary, eventually
+from tests.client.peers import eventually
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.monitor.status import follow, settled, status_here
 from tests.e2e.damage import forge_value
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.medium
 

@@ -8,9 +8,9 @@ from kvstore.cluster.credentials.security import Certificates
 from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from kvstore.pb import rpc_pb2
 from kvstore.testing import CLIENTS, Cluster, User
-from tests.client.peers import etcd_binary
 from tests.dashboard.monitor.shell import WAIT_S, paste
 from tests.dashboard.monitor.status import settled, status_here
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.medium
 

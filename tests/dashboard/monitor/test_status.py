@@ -10,9 +10,9 @@ from kvstore.client import NoSpace
 from kvstore.cluster.processes.launch import PROGRAM, free_ports
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User
-from tests.client.peers import etcd_binary
 from tests.dashboard.monitor.shell import WAIT_S, environment
 from tests.dashboard.monitor.status import follow, settled, status
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.long
 

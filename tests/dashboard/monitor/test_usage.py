@@ -10,7 +10,7 @@ from kvstore.dashboard.monitor import usage
 from kvstore.pb import rpc_pb2
 from kvstore.testing import Cluster, User, wait_until
 from tests.cli.here import kvstore, output
-from tests.client.peers import etcd_binary
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = [pytest.mark.medium, pytest.mark.etcd(size=1, links=False)]
 

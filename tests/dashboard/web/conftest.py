@@ -7,10 +7,10 @@ from playwright.sync_api import expect
 
 from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.testing import Cluster
-from tests.client.peers import etcd_binary
 from tests.clients.browser import CHROMIUM
 from tests.dashboard.monitor.shell import WAIT_S
 from tests.dashboard.web.dashboards import chromium, dashboard_of
+from tests.harness.etcd_programs import etcd_binary
 
 expect.set_options(timeout=WAIT_S * 1000)
 

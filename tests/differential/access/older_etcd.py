@@ -1,6 +1,6 @@
 """How etcd 3.5 differs from the announced version, in the tables of `known`.
 
-They let CI compare with 3.5.1, which is on PyPI. Only 3.5.1, 3.5.30 and 3.6.14 were tried, so a
+They let machines without apt compare with 3.5.1. Only 3.5.1, 3.5.30 and 3.6.14 were tried, so a
 difference may have ended before the version that its entry gives.
 """
 

@@ -14,7 +14,8 @@ from tests.differential.access.requests import Request
 from tests.differential.access.responses import comparable
 from tests.differential.access.servers import Keys, Server
 from tests.differential.comparison import align_remaining, copied
-from tests.differential.sides import ANSWER_SECONDS, Failure, reference_program
+from tests.differential.sides import ANSWER_SECONDS, Failure
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.http_client import ask
 
 WITHHELD = known.WITHHELD + older_etcd.WITHHELD
@@ -49,7 +50,7 @@ class Sides(ExitStack):
     def __init__(self, folder, totals, *, signed, program=PROGRAM):
         super().__init__()
         self.totals, keys = totals, Keys(folder)
-        self.etcd = Server(1, folder / "etcd", [reference_program()], keys, signed=signed)
+        self.etcd = Server(1, folder / "etcd", [etcd_binary("etcd")], keys, signed=signed)
         self.ours = Server(3, folder / "ours", program, keys, signed=signed)
         self.servers = [self.enter_context(server) for server in (self.ours, self.etcd)]
         self.version = ()

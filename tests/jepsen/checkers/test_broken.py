@@ -1,7 +1,4 @@
-"""Checks of long histories that are broken end in time, and count what they do not show.
-
-What 50,000 operations take: ``python -m tests.bench.checkers``.
-"""
+"""Checks of long histories that are broken end in time, and count what they do not show."""
 
 from collections import Counter
 

@@ -223,8 +223,7 @@ def test_a_spent_budget_is_unknown_not_valid() -> None:
 
 
 def test_open_operations_of_a_long_history_cost_little() -> None:
-    """One in ten is open, on keys with 2,000 operations each; what 50,000 take: python -m
-    tests.bench.checkers."""
+    """One in ten is open, on keys with 2,000 operations each."""
     ops = serve_registers(Random(7), 6_000, clients=8, keys=3)
     assert sum(one.outcome is Outcome.INFO for one in ops) > 500
     assert linearizable.check(ops, budget=100_000).validity is Validity.VALID

@@ -2,18 +2,19 @@
 
 import sys
 
-from jepsen.mutants.registry import Patches
 from kvstore.cli.main import main
 from kvstore.server.auth.store import AuthStore
 from kvstore.server.mvcc import range as reads
 from kvstore.server.mvcc.store import Store
 from kvstore.server.services.callers import Callers
 from raft import MessageKind, raft
+from tests.mutants.patches import Patches
+from tests.mutants.programs import module_program
 
 
 def program(bug):
     """Return the command of a member with one of the bugs below."""
-    return (sys.executable, "-P", __file__, bug.__name__, "server")
+    return module_program(__name__, bug.__name__, "server")
 
 
 def revision_goes_back(patches):

@@ -19,7 +19,7 @@ from kvstore.cluster.recording.records import Validity
 from kvstore.testing import wait_until
 from tests.cluster.proxies.nft import why_not
 from tests.harness.chaos import chaos, chaos_here, start
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.jepsen.episodes.sessions import flags
 from tests.jepsen.refusing import UNEXPLAINED, Refusal
 
@@ -117,7 +117,7 @@ def test_episodes_show_that_etcd_applies_a_refused_transaction(tmp_path):
     class Found(BaseException):
         pass
 
-    options = {"program": (str(distro_binary("etcd")),)}
+    options = {"program": (str(etcd_binary("etcd")),)}
     with pytest.raises(Found, match=r"Txn .* refused with .* required revision"):
         runner.run(runner.Settings(SEED, 300, tmp_path, cluster_options=options), say)
 

@@ -8,11 +8,11 @@ import pytest
 
 import jepsen
 from jepsen.history import Op, Outcome
-from jepsen.mutants.registry import Chaos, mutants
 from jepsen.report import harm, headline
 from jepsen.report.terminal import summary
 from jepsen.verdict import Finding, Verdict
 from kvstore.cluster.recording.records import NS_PER_S, Fault, Validity
+from tests.mutants.written.registry import Chaos, mutants
 
 WORST_FIRST = [
     ("episodes", "changed by a fault"),

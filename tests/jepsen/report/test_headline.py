@@ -5,9 +5,7 @@ from dataclasses import replace
 import pytest
 
 from jepsen.checkers import linearizable, monotonic, revisions
-from jepsen.cli.server_command import mutant_outcome
 from jepsen.history import Outcome
-from jepsen.mutants.registry import Chaos, mutants
 from jepsen.report import glossary, headline
 from jepsen.report.terminal import summary
 from jepsen.verdict import Finding, Findings, Verdict
@@ -71,16 +69,6 @@ def test_similar_findings_are_folded_and_cannot_move_the_cursor() -> None:
         r"    lost write: \x1b[2J0 is missing (and 4 similar)",
         "    duplicate element: 7 twice",
     ]
-
-
-def test_an_invalid_run_has_found_any_mutant_and_a_valid_one_none() -> None:
-    verdicts = [*VALID, linearizable.check(stale_read())]
-    for mutant in mutants().values():
-        outcome = mutant_outcome(verdicts, mutant)
-        assert outcome.startswith("found by linearizable"), mutant.name
-        usual = "linearizable: not linearizable" in mutant.caught_by
-        assert ("but not" in outcome) == (isinstance(mutant.hunt, Chaos) and not usual)
-        assert mutant_outcome(VALID, mutant).startswith("NOT found")
 
 
 def test_a_frequent_kind_of_finding_hides_no_other() -> None:

@@ -18,7 +18,6 @@ from kvstore.nemesis.faults import FAULTS
 from tests.jepsen.reports import register, server_page, stale_read
 from tests.jepsen.served import serve_registers
 
-VOID = {"meta", "br"}
 OPTIONAL = {"p", "li", "td", "th", "tr", "html", "meta", "br", "hr", "ul", "title", "span"}
 
 

@@ -12,7 +12,7 @@ from jepsen.verdict import Finding
 from kvstore.nemesis.faults import FAULTS, Done, Fault, power_disk
 from kvstore.testing import wait_until
 from tests.harness.chaos import chaos, chaos_here, jepsen_here, start
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 
 pytestmark = pytest.mark.medium
 
@@ -21,7 +21,7 @@ SMALL = ["--size=1", "--workloads=set", "--fault-seconds=0.1"]
 
 def test_etcd_diverges_only_after_the_other_checks_and_the_narrower_command_shows_it_too(tmp_path):
     words = ["--workloads=set,requests", "--faults=defragment", "--seconds=4"]
-    _, output = chaos(tmp_path / "first", f"--binary={distro_binary('etcd')}", *words)
+    _, output = chaos(tmp_path / "first", f"--binary={etcd_binary('etcd')}", *words)
     assert "Invalid: members differ: after transactions" in output
     assert re.search("^durability +valid", output, re.MULTILINE)
     narrower = shlex.split(re.search("narrow: .*kvstore chaos (.*)", output)[1])

@@ -1,6 +1,5 @@
 """A mix of chaos on real processes: it breaks things, proves that it did, and judges."""
 
-import os
 import shlex
 import subprocess
 import sys
@@ -14,7 +13,6 @@ import pytest
 from jepsen import history
 from jepsen.cli.arguments import parser
 from jepsen.cli.server_command import summary
-from jepsen.commands import end
 from jepsen.history import CallCount, CallError, Op, Outcome
 from jepsen.report import counter_example
 from jepsen.runner import HISTORY, Plan, run
@@ -23,7 +21,8 @@ from jepsen.workloads import WORKLOADS
 from kvstore.cluster.recording.records import Fault, Sample, Validity
 from kvstore.nemesis.faults import FAULTS
 from tests.harness.chaos import jepsen_here
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
+from tests.harness.process_groups import end
 from tests.jepsen.rounds import mix, senders
 
 
@@ -71,7 +70,7 @@ def test_the_lock_and_election_services_of_etcd_are_blamed_only_for_a_win_withou
         in_order=True,
         fault_s=2.0,
         pause_s=2.0,
-        program=(os.environ.get("ETCD_BIN") or distro_binary("etcd"),),
+        program=(etcd_binary("etcd"),),
         directory=tmp_path,
     )
     result = run(plan)
@@ -94,22 +93,17 @@ def test_the_lock_and_election_services_of_etcd_are_blamed_only_for_a_win_withou
         (["chaos", "--rate", "0"], "0 is not greater than 0"),
         (["chaos", "--seconds=-5"], "'-5' is not a duration"),
         (["chaos", "--binary", "/nowhere/etcd"], "there is no program /nowhere/etcd"),
-        (["chaos", "--mutant", "vote-twice"], "there is no 'vote-twice'; close to it: votes-twice"),
         (["sim", "--seeds", "0"], "0 is not at least 1"),
         (["power", "--cuts", "0"], "0 is not at least 1"),
         (["sim", "--members", "9"], "9 is not 0 to 7"),
-        (["soak", "--minutes=-1"], "'-1' is not a duration"),
-        (["soak", f"--out={__file__}"], "--out: "),
         (["chaos", "--faults="], "names none"),
         (["chaos", "--workloads=,"], "names none"),
         (["chaos", "--flags='"], "No closing quotation"),
-        (["chaos", "--binary=etcd", "--mutant=votes-twice"], "not allowed with"),
         (["sim", "--transactors=5"], "5 is not -1 to 2"),
         (["sim", "--watchers=9"], "9 is not -1 to 4"),
         (["sim", "--jobs=0"], "0 is not at least 1"),
         (["sim", "--chaos=-5"], "'-5' is not a duration"),
         (["sim", "--budget=inf"], "'inf' is not a duration"),
-        (["mutants", "--topic=zzz"], "invalid choice: 'zzz'"),
         (["chaos", "--size=1", "--binary=/bin/ls"], "the cluster did not start: m0 ended with"),
         (["chaos", "--size=1", "--flags=--nonsense"], "the cluster did not start: m0 ended with"),
     ],
@@ -155,9 +149,8 @@ def test_a_file_that_is_no_program_is_told_in_a_line(tmp_path: Path) -> None:
 
 
 @pytest.mark.long
-def test_a_run_says_that_it_did_not_find_the_mutant(tmp_path: Path) -> None:
-    """Killed processes lose nothing that was written: it takes a power cut."""
-    words = ["--mutant=log-not-synced", "--faults=kill", "--workloads=register", "--seconds=2"]
+def test_a_run_says_how_to_judge_it_again(tmp_path: Path) -> None:
+    words = ["--faults=kill", "--workloads=register", "--seconds=2"]
     done = subprocess.run(
         [sys.executable, "-m", "jepsen", "chaos", "--size=1", *words, f"--out={tmp_path}"],
         capture_output=True,
@@ -166,7 +159,6 @@ def test_a_run_says_that_it_did_not_find_the_mutant(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode != 1, done.stdout + done.stderr
-    assert "mutant log-not-synced: NOT found" in done.stdout
     assert f"judge again: {shlex.quote(sys.executable)} -m jepsen check {tmp_path}\n" in done.stdout
 
 

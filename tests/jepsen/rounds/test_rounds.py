@@ -3,7 +3,6 @@
 import argparse
 import asyncio
 import json
-import os
 import re
 import sys
 import threading
@@ -15,7 +14,6 @@ import pytest
 
 from jepsen.cli.server_command import _choices, summary
 from jepsen.history import Outcome
-from jepsen.mutants.launch import program
 from jepsen.rounds import agreement
 from jepsen.rounds.client import Connection
 from jepsen.rounds.load import Load
@@ -33,9 +31,10 @@ from kvstore.nemesis.faults import FAULTS, Done, Fault, lagging, leaders
 from kvstore.nemesis.faults.processes import KillOne, Pause
 from kvstore.testing import CLIENTS, Cluster, NotInTime
 from tests.harness.chaos import chaos_here
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.linux import only_on_linux
 from tests.jepsen.episodes import planted
+from tests.mutants.written.launch import program
 
 pytestmark = pytest.mark.medium
 
@@ -239,7 +238,7 @@ def test_the_end_of_a_fault_on_links_leaves_the_links_of_another_alone(tmp_path)
 @ON_LINUX
 def test_a_server_that_loads_the_library_but_bypasses_it_gets_no_clock_fault(tmp_path):
     """The shell loads the library and reads the clock. etcd calls the kernel directly."""
-    etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
+    etcd = etcd_binary("etcd")
     kind = FAULTS["clock-drift"]
     with start_cluster(
         1, tmp_path / "a", [kind], program=("bash", "-c", '"$0" "$@"; :', etcd)

@@ -5,6 +5,8 @@ import re
 import pytest
 
 from tests.harness.chaos import chaos
+from tests.mutants.programs import write_wrapper
+from tests.mutants.written.launch import program
 
 pytestmark = pytest.mark.medium
 
@@ -31,6 +33,9 @@ def test_every_promise_holds_through_restarts_and_snapshots(seed, tokens, tmp_pa
 )
 def test_a_server_that_ignores_a_revocation_is_found(mutant, seed, tmp_path):
     words = ["--size=1", "--workloads=users", "--faults=defragment", "--seconds=8"]
-    code, output = chaos(tmp_path, f"--mutant={mutant}", f"--seed={seed}", "--user=a:b", *words)
+    server = write_wrapper(tmp_path / "server", program(mutant))
+    code, output = chaos(
+        tmp_path / "run", f"--binary={server}", f"--seed={seed}", "--user=a:b", *words
+    )
     assert code == 1, output
     assert "Invalid: revoked access works" in output

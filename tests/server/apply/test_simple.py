@@ -6,9 +6,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jepsen.fuzz.requests import TARGETS
 from kvstore.pb.rpc_pb2 import Compare, TxnRequest
 from kvstore.server.apply.simple import MAX_SIMPLE_BYTES, MAX_SIMPLE_OPS, parse_simple
+from tests.fuzz.requests import TARGETS
 from tests.harness.kv_member import delete_op, put_op, range_op
 from tests.harness.txn_bodies import ENCODINGS, Encoding, txn_body
 

@@ -17,8 +17,8 @@ from google.protobuf.message import Message
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import Rpcs
 from tests.differential.comparison import scrubbed
-from tests.differential.sides import reference_program
 from tests.harness.cluster import Cluster
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.fixtures import seeds
 from tests.server.auth.matrix import FAST_LOGIN, plain
 
@@ -142,7 +142,7 @@ def test_random_users_get_the_same_from_etcd_and_from_us(seed: int, tmp_path: Pa
     with ExitStack() as stack:
         ours = stack.enter_context(Cluster(1, tmp_path / "ours", flags=(FAST_LOGIN,)))
         ours.start()
-        program = (reference_program(),)
+        program = (etcd_binary("etcd"),)
         etcd = stack.enter_context(Cluster(1, tmp_path / "etcd", program, (FAST_LOGIN,)))
         etcd.start()
         reference, side = Side(etcd), Side(ours)

@@ -26,8 +26,8 @@ from kvstore.server.snapshot.file import open_snapshot
 from kvstore.server.snapshot.load import load
 from kvstore.server.storage.backend.contract import AUTH
 from kvstore.server.storage.backend.memory import MemoryBackend
-from tests.differential.sides import reference_program
 from tests.harness.cluster import Cluster
+from tests.harness.etcd_programs import etcd_binary
 from tests.harness.fixtures import seeds
 from tests.server.auth.stores import READ, READWRITE, WRITE
 
@@ -106,7 +106,7 @@ class Etcd:
 @pytest.fixture
 def etcd(tmp_path: Path) -> Iterator[Etcd]:
     flags = [f"--bcrypt-cost={MIN_COST}"]
-    cluster = Cluster(1, tmp_path, (reference_program(),), flags, token="auth")
+    cluster = Cluster(1, tmp_path, (etcd_binary("etcd"),), flags, token="auth")
     cluster.start()
     try:
         yield Etcd(Rpcs(cluster.channel(0)))

@@ -16,7 +16,7 @@ from kvstore.server.bbolt.layout import BRANCH, MAX_KEY_BYTES, PAGE
 from kvstore.server.bbolt.page import Page
 from kvstore.server.bbolt.reader import Database
 from kvstore.server.bbolt.writer import BoltWriter
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.server.bbolt.databases import inline_bucket, read, write
 
 names = st.binary(min_size=1, max_size=12)
@@ -78,7 +78,7 @@ def test_a_hundred_thousand_keys(tmp_path: Path) -> None:
 def etcdutl_status(path: Path) -> dict[str, int]:
     """What ``etcdutl snapshot status`` says, after its own check of all pages."""
     done = subprocess.run(
-        [distro_binary("etcdutl"), "snapshot", "status", str(path), "--write-out=json"],
+        [etcd_binary("etcdutl"), "snapshot", "status", str(path), "--write-out=json"],
         capture_output=True,
         text=True,
         timeout=120,

@@ -9,7 +9,7 @@ import pytest
 from kvstore.cluster.processes.launch import PROGRAM, Member, Place, free_ports
 from kvstore.server.bootstrap.datadir import JOINING
 from kvstore.testing import Cluster, wait_until
-from tests.client.peers import etcd_binary
+from tests.harness.etcd_programs import etcd_binary
 
 WAIT_S = 120
 

@@ -10,7 +10,7 @@ import pytest
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import open_snapshot
 from kvstore.server.snapshot.status import Status, status
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.server.bbolt.databases import write
 from tests.server.snapshot.stores import exported, furnish, lived_in
 
@@ -42,7 +42,7 @@ def test_the_status_is_etcdutl_s(tmp_path: Path, seed: int) -> None:
     path = saved(tmp_path / "db", exported(member.backend))
     found = status_of(path)
     done = subprocess.run(
-        [distro_binary("etcdutl"), "snapshot", "status", str(path), "--write-out=json"],
+        [etcd_binary("etcdutl"), "snapshot", "status", str(path), "--write-out=json"],
         capture_output=True,
         text=True,
         timeout=60,

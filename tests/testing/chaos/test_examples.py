@@ -1,6 +1,6 @@
 """Each example's fault exposes its bug, and leaves its corrected twin alone.
 
-`python -m tests.bench.examples` measures how often the default mix does.
+`python -m tests.detection.examples` measures how often the default mix does.
 """
 
 import re

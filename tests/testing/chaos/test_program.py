@@ -1,7 +1,6 @@
 """``kvstore chaos -- COMMAND``: verdicts, messages, and that no process is left."""
 
 import itertools
-import os
 import re
 import shlex
 import signal
@@ -16,7 +15,7 @@ from kvstore.nemesis.faults import ALL_FAULTS, FAULTS, PROGRAM_MIX
 from kvstore.testing import wait_until
 from kvstore.testing.chaos import schedule, shrink
 from tests.harness.chaos import ENVIRONMENT, HANG_S, chaos, chaos_here, start
-from tests.harness.etcdctl import distro_binary
+from tests.harness.etcd_programs import etcd_binary
 from tests.jepsen.small_runs import SERVICE, SMALL, leaked_processes, marked
 
 ONE_LONG_PAUSE = "--loop --pause-seconds=3 --fault-seconds=4"
@@ -280,7 +279,7 @@ def test_the_whole_catalogue_hits_a_program_on_etcd(tmp_path):
                         time.sleep(0.1)
             time.sleep(0.1)
     """
-    etcd = os.environ.get("ETCD_BIN") or distro_binary("etcd")
+    etcd = etcd_binary("etcd")
     drawn = itertools.islice(schedule.steps(1, SHARED, 0.5, 1), 2 * len(SHARED))
     steps = ",".join(f"{each.name}@{each.number}" for each in drawn)
     options = [f"--binary={etcd}", "--user=app:secret", f"--faults={','.join(SHARED)}"]

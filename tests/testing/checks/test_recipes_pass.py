@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.client import Client
 from kvstore.testing import simulate
-from tests.bench.services import recipes
+from tests.detection.services import recipes
 
 
 def serve(name):

@@ -1,6 +1,6 @@
 """Each check finds its buggy services under the simulator's default faults, and passes their twins.
 
-`python -m tests.bench.twins` runs the same pairs under ``kvstore chaos``.
+`python -m tests.detection.twins` runs the same pairs under ``kvstore chaos``.
 """
 
 import asyncio
@@ -10,8 +10,8 @@ import pytest
 from kvstore.testing import simulate
 from kvstore.testing.checks.rules import CHECKS
 from kvstore.testing.simulation.trial import CheckFailed
-from tests.bench.twins import services
-from tests.bench.twins.pairs import ON_ETCD, ON_KUBERNETES
+from tests.detection.twins import services
+from tests.detection.twins.pairs import ON_ETCD, ON_KUBERNETES
 
 EVERY_PAIR = pytest.mark.parametrize("pair", ON_ETCD, ids=lambda pair: pair.name)
 

@@ -13,7 +13,7 @@ from kvstore.testing.chaos import samples
 from kvstore.testing.chaos.sweep import faults, timed
 from kvstore.testing.report import coverage
 
-FOLDER = Path(__file__).parents[3] / "bench" / "operator"
+FOLDER = Path(__file__).parents[3] / "detection" / "operator"
 SWEEP = ["--kubernetes", "--compare", *(f"--apply={FOLDER / n}.yaml" for n in ("crd", "sample"))]
 USUAL = ["fail-write", "lose-answer", "silence-watch"]
 

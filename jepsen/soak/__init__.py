@@ -1,1 +1,0 @@
-"""Run chaos, simulation and power cuts in turn, with new seeds, until time is up."""
