@@ -42,7 +42,10 @@ LONG_TESTS = (
     "e2e/test_rolling_restart.py",
     "e2e/test_watch_failover.py::test_etcdctl_sees_every_event_once",
     "regressions/scenarios/",
-    "regressions/hunts/test_watches.py",
+    "regressions/hunts/test_watches.py::test_15220",
+    "regressions/hunts/test_watches.py::test_18089",
+    "regressions/hunts/test_watches.py::test_pr_20693",
+    "regressions/hunts/test_watches.py::test_the_checks_excuse",
     "server/storage/",
     # Users' programs under faults.
     "docs/test_tutorials.py::test_the_readmes_test_fails_as_shown",

@@ -8,7 +8,6 @@ from pathlib import Path
 import pytest
 
 from tests.harness import fixed_set, selection
-from tests.harness.fixed_set import LONG_TESTS
 from tests.kube.control_plane import missing
 from tests.upgrade.versions import LAST_RELEASE, RELEASES
 
@@ -205,8 +204,8 @@ def test_in_a_fresh_clone_of_main_the_change_is_the_commits_of_six_hours(git):
 
 def test_every_entry_of_the_fixed_set_names_a_test_that_exists():
     """After a move, CI would otherwise leave the test out without a word."""
-    for entry in LONG_TESTS:
+    for entry in fixed_set.LONG_TESTS:
         place, _, name = entry.partition("::")
-        path = Path(__file__).parents[1] / place
+        path = ROOT / "tests" / place
         assert path.exists(), entry
         assert not name or f"def {name.partition('[')[0]}" in path.read_text(), entry

@@ -12,7 +12,7 @@ from jepsen.client import Client
 from kvstore.pb import rpc_pb2
 from tests.clients.install import ETCD_34
 from tests.harness.processes import Processes, watch_call
-from tests.regressions.hunts.clusters import new_cluster
+from tests.regressions.hunts.clusters import new_cluster, repeated
 from tests.regressions.hunts.watch_log import VALUE, WatchLog, put, read_until
 
 BIG_VALUE: Final = bytes(16 * 1024)
@@ -108,12 +108,13 @@ SLOW_S: Final = 0.002
 """Time between two responses that a slow client reads."""
 
 
-def test_17529_a_slow_watch_shows_all_events_or_reports_the_compaction(tmp_path):
+@repeated(3)
+def test_17529_a_slow_watch_shows_all_events_or_reports_the_compaction(tries, tmp_path):
     """Open many watches on one stream, whose client reads nothing until their events are compacted,
     and then reads slowly. Each watch must show all events or report the compaction."""
     with new_cluster(1, tmp_path) as cluster:
         cluster.start()
-        for _ in range(3):
+        for _ in range(tries):
             assert _slow_reader(cluster) == ""
 
 
