@@ -10,6 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from tests.cli.etcdctl_output import ASCII_FRAMES
 from tests.harness.cluster import Cluster
 from tests.harness.etcdctl import error, ok
 from tests.harness.fixtures import BOTH_ETCDCTLS
@@ -240,7 +241,7 @@ def test_endpoint_health(cluster: Cluster) -> None:
 
 def test_endpoint_status_names_one_leader(cluster: Cluster) -> None:
     """MNT-01, MNT-02, MNT-04, OTH-04."""
-    table = ok(cluster.etcdctl("endpoint", "status", "-w", "table"))
+    table = ok(cluster.etcdctl("endpoint", "status", "-w", "table")).translate(ASCII_FRAMES)
     rows = [
         [cell.strip() for cell in line.strip("|").split("|")]
         for line in table.splitlines()

@@ -3,6 +3,8 @@
 Bodies are compared as JSON with the order of their fields, without ids and terms; statuses and
 content types as they are. Requests that only JSON can say wrongly are written out below; the rest
 is random, by seed. What etcd 3.5.1 does otherwise, and etcd 3.6 does as here, is in `OLDER`.
+
+Debian's etcd cannot be the reference: it is built with a newer gateway, whose errors differ.
 """
 
 import base64
@@ -16,7 +18,7 @@ import pytest
 
 from kvstore.cluster.processes.launch import PROGRAM
 from tests.harness.cluster import Cluster
-from tests.harness.etcd_programs import etcd_binary
+from tests.harness.etcd_programs import pypi_binary
 from tests.harness.fixtures import seeds
 from tests.harness.http_client import Response, ask
 
@@ -35,7 +37,7 @@ def ports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Ports]:
     with ExitStack() as stack:
         clusters = [
             stack.enter_context(Cluster(1, tmp_path_factory.mktemp(name), program))
-            for name, program in (("etcd", (etcd_binary("etcd"),)), ("ours", PROGRAM))
+            for name, program in (("etcd", (pypi_binary("etcd"),)), ("ours", PROGRAM))
         ]
         for cluster in clusters:
             cluster.launch(0)
