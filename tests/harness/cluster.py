@@ -8,19 +8,28 @@ import math
 import os
 import re
 import subprocess
-from collections.abc import Sequence
+import time
+import urllib.request
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import Any
 
+import grpc
 import pytest
 
+from kvstore.cluster import cluster
 from kvstore.cluster.processes.launch import PROGRAM, START_S, wait_until
 from kvstore.cluster.processes.server_version import ask
 from tests.harness.client import Client
 from tests.harness.etcd_programs import etcd_binary
 from tests.harness.etcdctl import EtcdctlStream, run_etcdctl
-from tests.harness.processes import ConnectedCluster
+from tests.harness.processes import PATIENCE_S, until_answered
 
 WRITES_PER_CHECK = 50
+CONCURRENT_WRITES = 200
+"""Writes between two checks whether the log was compacted, while a member is cut off."""
+_COMPACTED_LOG = re.compile(rb'"(?:kept_from|compact-index)":\s*(\d+)')
 _LOG_LIMITS = re.compile(r"--snapshot-(?:count|catchup-entries)=(\d+)")
 
 
@@ -33,10 +42,12 @@ def program_under_test() -> tuple[str, ...]:
     return (etcd_binary("etcd"),) if reference_under_test() else PROGRAM
 
 
-class Cluster(ConnectedCluster):
-    """A cluster without proxies. It runs the program under test, unless another is given."""
+class Cluster(cluster.Cluster):
+    """It runs the program under test unless another is given, and keeps a client for each member.
 
-    client_class = Client
+    Attributes:
+        own_flags: member -> extra flags, which follow the common flags.
+    """
 
     def __init__(
         self,
@@ -45,10 +56,28 @@ class Cluster(ConnectedCluster):
         program: Sequence[str] | None = None,
         flags: Sequence[str] = (),
         token: str = "e2e",
+        *,
+        links: bool = False,
+        **options: Any,
     ) -> None:
         chosen = program or program_under_test()
         flags = (f"--initial-cluster-token={token}", *flags)
-        super().__init__(size, directory, program=chosen, flags=flags, links=False)
+        self.own_flags: dict[int, Sequence[str]] = {}
+        self._clients: dict[int, Client] = {}
+        super().__init__(size, directory, program=chosen, flags=flags, links=links, **options)
+
+    def command(self, number: int) -> list[str]:
+        return [*super().command(number), *self.own_flags.get(number, ())]
+
+    def client(self, number: int) -> Client:  # type: ignore[override]
+        if number not in self._clients:
+            self._clients[number] = Client(self.members[number].endpoint)
+        return self._clients[number]
+
+    def close(self) -> None:
+        while self._clients:
+            self._clients.popitem()[1].close()
+        super().close()
 
     def new_member(self) -> int:
         """Allocate a new member and return its number, without adding it to the member list."""
@@ -59,6 +88,18 @@ class Cluster(ConnectedCluster):
         """Start a member and return at once; `more_flags` come last, so they win."""
         self.members[number].start([*self.command(number), *more_flags])
 
+    def kill_and_start(self, number: int) -> None:
+        self.kill(number)
+        self.start(number)
+
+    def metric(self, number: int, name: str) -> float:
+        """Return the sum of a metric's samples on one member."""
+        url = f"http://{self.members[number].endpoint}/metrics"
+        with urllib.request.urlopen(url, timeout=PATIENCE_S) as response:
+            lines = response.read().decode().splitlines()
+        samples = [line for line in lines if line.startswith((f"{name} ", f"{name}{{"))]
+        return sum(float(line.rpartition(" ")[2]) for line in samples)
+
     def rss_kib(self, number: int) -> int:
         """Resident memory of a member in KiB."""
         process = self.members[number].process
@@ -67,6 +108,34 @@ class Cluster(ConnectedCluster):
             ["ps", "-o", "rss=", "-p", str(process.pid)], capture_output=True, text=True, check=True
         )
         return int(out.stdout)
+
+    def wait_revision(self, number: int, revision: int, timeout_s: float = PATIENCE_S) -> None:
+        def is_applied() -> bool:
+            with suppress(grpc.RpcError):
+                response = self.client(number).get(b"-", serializable=True)
+                return bool(response.header.revision >= revision)
+            return False
+
+        wait_until(is_applied, timeout_s, f"member {number} is at revision {revision}")
+
+    def hashes_at(self, revision: int, timeout_s: float = PATIENCE_S) -> set[tuple[int, int]]:
+        """Return the members' (hash, compact revision), once they have caught up."""
+
+        def comparable() -> set[tuple[int, int]] | None:
+            responses = [self.client(i).hash_kv(revision) for i in range(len(self.members))]
+            hashes = {(each.hash, each.compact_revision) for each in responses}
+            # At a compaction's own revision, a member returns the hash that it has cached from
+            # before the compaction, unless it has restarted since (MNT-21, MNT-23).
+            return hashes if len({compacted for _, compacted in hashes} - {revision}) < 2 else None
+
+        for number in range(len(self.members)):
+            self.wait_revision(number, revision, timeout_s)
+        return wait_until(comparable, timeout_s, "all members have applied the last compaction")
+
+    def same_hash(self) -> bool:
+        """Return whether all members have the same hash at a new, uncompacted revision."""
+        hashes = self.hashes_at(self.client(0).put(b"-").header.revision)
+        return len({value for value, _ in hashes}) == 1
 
     def wait_equal_hashes(self, timeout_s: float = 60.0) -> int:
         """Wait until all members stand at one revision, then demand equal HashKV there.
@@ -88,6 +157,11 @@ class Cluster(ConnectedCluster):
             self.client(number).get(b"any")
         self.pause(number)
 
+    def first_log_index(self, number: int) -> int:
+        """Return the first index kept by a member's last log compaction (etcd logs one less)."""
+        indexes = _COMPACTED_LOG.findall(self.members[number].log_path.read_bytes())
+        return max(map(int, indexes), default=0)
+
     def lose_log(self, number: int, index: int) -> None:
         """Write through a leader until its log begins after `index`, so a lagging member needs a
         snapshot. The leader keeps the log for a lost member until it considers that member dead."""
@@ -102,6 +176,22 @@ class Cluster(ConnectedCluster):
             return self.first_log_index(number) > index
 
         wait_until(begins_later, START_S, f"the log begins after {index}", poll_s=0.05)
+
+    @contextmanager
+    def cut_off_until_it_needs_a_snapshot(self, number: int, key: bytes) -> Iterator[int]:
+        """Cut a member off and write a key until the others have compacted the log that it lacks.
+        Yields the last revision. Afterwards the link heals; whatever was sent meanwhile is lost."""
+        assert self.links is not None
+        others = [i for i in range(len(self.members)) if i != number]
+        with self.partitioned([number]):
+            needed_index = self.status(number, PATIENCE_S).raftIndex + 1
+            deadline = time.monotonic() + PATIENCE_S
+            until_answered(lambda: self.client(others[0]).put(key))  # wait until there is a leader
+            while min(map(self.first_log_index, others)) <= needed_index:
+                assert time.monotonic() < deadline, "the log is not compacted"
+                last = max(self.client(others[0]).put_many([key] * CONCURRENT_WRITES))
+            yield last
+            self.links.reset(number)
 
     def etcdctl(
         self,

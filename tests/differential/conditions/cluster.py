@@ -23,7 +23,6 @@ from tests.differential.conditions.scenario import (
 from tests.differential.conditions.slow_disk import SlowDisk
 from tests.differential.conditions.slow_process import SlowProcess
 from tests.harness.cluster import Cluster
-from tests.harness.processes import ConnectedCluster
 
 Count = Callable[[], int]
 """Returns the syncs, bytes or pauses that a condition has affected so far."""
@@ -37,9 +36,7 @@ class ImpairedCluster(Cluster):
         self._disks: defaultdict[int, SlowDisk] = defaultdict(SlowDisk)
         self._counts: dict[Condition, Count] = {}
         self._remedies = contextlib.ExitStack()
-        # The constructor of the direct base class rules out proxies.
-        ConnectedCluster.__init__(
-            self,
+        super().__init__(
             scenario.founders,
             directory,
             program=program,

@@ -2,8 +2,7 @@
 
 import pytest
 
-from tests.harness.cluster import graduated_flag, program_under_test, reference_under_test
-from tests.harness.processes import Processes
+from tests.harness.cluster import Cluster, graduated_flag, reference_under_test
 
 
 def new_cluster(size, directory, *, compaction_batch=0, links=False):
@@ -18,7 +17,7 @@ def new_cluster(size, directory, *, compaction_batch=0, links=False):
         flags.append("--snapshot-catchup-entries=10")
     if compaction_batch:
         flags.append(graduated_flag("compaction-batch-limit", compaction_batch))
-    return Processes(size, directory, program=program_under_test(), flags=flags, links=links)
+    return Cluster(size, directory, flags=flags, links=links)
 
 
 def repeated(thorough, brief=1):

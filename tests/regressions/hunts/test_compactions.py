@@ -5,7 +5,8 @@ from typing import Final
 
 import pytest
 
-from tests.harness.processes import Processes, watch_call
+from tests.harness.cluster import Cluster
+from tests.harness.processes import watch_call
 from tests.regressions.hunts.clusters import new_cluster, repeated
 from tests.regressions.hunts.watch_log import WatchLog, put, read_until
 
@@ -42,12 +43,12 @@ def test_17780_the_revision_survives_a_kill_during_a_compaction(tries, tmp_path)
                 revision = client.delete(key).header.revision
             client.compact(revision)
             time.sleep(_kill_s(number))
-            cluster.restart(0)
+            cluster.kill_and_start(0)
             recovered = client.get(b"-").header.revision
             assert recovered >= revision
 
 
-def compact_all(cluster: Processes) -> None:
+def compact_all(cluster: Cluster) -> None:
     """Compact away everything but one key, so that the next compaction takes full steps."""
     cluster.client(0).compact(cluster.client(0).put(b"marker").header.revision, physical=True)
 
@@ -64,7 +65,7 @@ def test_19179_a_resumed_compaction_keeps_the_deletion_at_its_revision(tries, tm
             assert _find_lost_deletion(cluster, _kill_s(number)) == ""
 
 
-def _find_lost_deletion(cluster: Processes, kill_s: float | None) -> str:
+def _find_lost_deletion(cluster: Cluster, kill_s: float | None) -> str:
     log = WatchLog()
     client = cluster.client(0)
     put(log, client, b"watched/")
@@ -73,8 +74,8 @@ def _find_lost_deletion(cluster: Processes, kill_s: float | None) -> str:
     client.compact(deleted, physical=kill_s is None)
     if kill_s is not None:
         time.sleep(kill_s)
-        cluster.restart(0)
-        cluster.restart(0)  # reload the state that the resumed compaction left on disk
+        cluster.kill_and_start(0)
+        cluster.kill_and_start(0)  # reload the state that the resumed compaction left on disk
     written = put(log, client, b"watched/")
     with watch_call(client) as call:
         read_until(log, call, call.ask(b"watched/", deleted), b"watched/", deleted, written)

@@ -15,7 +15,8 @@ import pytest
 
 from kvstore.cluster.processes.launch import NotInTime, wait_until
 from kvstore.nemesis.faults import strace
-from tests.harness.processes import PATIENCE_S, Processes, until_answered
+from tests.harness.cluster import Cluster
+from tests.harness.processes import PATIENCE_S, until_answered
 from tests.regressions.hunts.clusters import new_cluster, repeated
 
 TTL: Final = 6
@@ -61,7 +62,7 @@ def test_15247_a_leader_that_stalled_in_a_sync_ends_no_renewed_lease(tries, tmp_
             assert _stall_leader(cluster, b"held/%d" % number) == ""
 
 
-def _stall_leader(cluster: Processes, key: bytes) -> str:
+def _stall_leader(cluster: Cluster, key: bytes) -> str:
     old = cluster.leader()
     client = cluster.client(next(i for i in range(3) if i != old))
     lease = client.grant(TTL).ID
@@ -101,7 +102,7 @@ def _stall_leader(cluster: Processes, key: bytes) -> str:
     return ""
 
 
-def _await_new_leader(cluster: Processes, old: int) -> None:
+def _await_new_leader(cluster: Cluster, old: int) -> None:
     """Wait until another member leads. A leader whose disk stalls may keep leading, as it still
     sends heartbeats: then cut it off until the others have elected a new one."""
 

@@ -10,7 +10,8 @@ import grpc
 from jepsen.client import Client
 from kvstore.cluster.processes.launch import wait_until
 from kvstore.cluster.proxies.links.proxy import Link
-from tests.harness.processes import PATIENCE_S, Processes, until_answered
+from tests.harness.cluster import Cluster
+from tests.harness.processes import PATIENCE_S, until_answered
 from tests.regressions.hunts.clusters import new_cluster, repeated
 
 KEY: Final = b"read"
@@ -42,7 +43,7 @@ def test_20418_a_leader_that_was_paused_serves_no_stale_read(tries, tmp_path):
             cluster.wait_ready()
 
 
-def _try_stale_read(cluster: Processes) -> str:
+def _try_stale_read(cluster: Cluster) -> str:
     old = OLD
     reader = READER
     other = OTHER
@@ -85,7 +86,7 @@ def _try_stale_read(cluster: Processes) -> str:
     )
 
 
-def _make_leader(cluster: Processes, number: int) -> None:
+def _make_leader(cluster: Cluster, number: int) -> None:
     leader = cluster.leader()
     if leader != number:
         cluster.client(leader).move_leader(cluster.status(number).header.member_id)

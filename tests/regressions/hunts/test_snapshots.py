@@ -8,7 +8,8 @@ from typing import Final
 import grpc
 
 from kvstore.cluster.processes.launch import Member, MemberEnded, NotInTime, wait_until
-from tests.harness.processes import PATIENCE_S, Processes, WatchCall, until_answered, watch_call
+from tests.harness.cluster import Cluster
+from tests.harness.processes import PATIENCE_S, WatchCall, until_answered, watch_call
 from tests.regressions.hunts.clusters import new_cluster, repeated
 from tests.regressions.hunts.watch_log import WatchLog, put, read_until
 
@@ -22,7 +23,7 @@ FUTURE: Final = 20
 
 
 @contextlib.contextmanager
-def restored_by_snapshot(cluster: Processes, away: int) -> Iterator[int]:
+def restored_by_snapshot(cluster: Cluster, away: int) -> Iterator[int]:
     """Cut a member off until it needs a snapshot, and yield the last revision. Afterwards wait
     until the member has received the snapshot."""
     before = cluster.metric(away, RECEIVED_METRIC)
@@ -75,7 +76,7 @@ def test_20221_a_future_watch_shows_no_earlier_event_after_a_snapshot(tries, tmp
 
 def _write_and_read(
     log: WatchLog,
-    cluster: Processes,
+    cluster: Cluster,
     through: int,
     call: WatchCall,
     prefix: bytes,
@@ -114,16 +115,16 @@ def test_20271_defragmenting_does_not_disturb_the_receipt_of_a_snapshot(tmp_path
             assert _check_restart(cluster, isolated, last) == ""
 
 
-def _revision(cluster: Processes, number: int) -> int:
+def _revision(cluster: Cluster, number: int) -> int:
     response = until_answered(lambda: cluster.client(number).get(b"-", serializable=True))
     return int(response.header.revision)
 
 
-def _check_restart(cluster: Processes, isolated: int, revision: int) -> str:
+def _check_restart(cluster: Cluster, isolated: int, revision: int) -> str:
     member = cluster.members[isolated]
     name = member.name
     try:
-        cluster.restart(isolated)
+        cluster.kill_and_start(isolated)
         cluster.wait_revision(isolated, revision)
     except MemberEnded:
         return f"{name} does not start again: {_fatal_message(member)}"

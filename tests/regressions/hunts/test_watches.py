@@ -11,7 +11,8 @@ import pytest
 from jepsen.client import Client
 from kvstore.pb import rpc_pb2
 from tests.clients.install import ETCD_34
-from tests.harness.processes import Processes, watch_call
+from tests.harness.cluster import Cluster
+from tests.harness.processes import watch_call
 from tests.regressions.hunts.clusters import new_cluster, repeated
 from tests.regressions.hunts.watch_log import VALUE, WatchLog, put, read_until
 
@@ -118,7 +119,7 @@ def test_17529_a_slow_watch_shows_all_events_or_reports_the_compaction(tries, tm
             assert _slow_reader(cluster) == ""
 
 
-def _slow_reader(cluster: Processes) -> str:
+def _slow_reader(cluster: Cluster) -> str:
     log = WatchLog(overtaken=True)
     client = cluster.client(0)
     slow = Client(cluster.members[0].endpoint)

@@ -4,19 +4,21 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.harness.processes import Processes
+from kvstore.cluster.processes.launch import PROGRAM
+from tests.harness.cluster import Cluster
+from tests.harness.processes import FLAGS
 from tests.harness.scenario import ended_scenarios  # noqa: F401
 
 
 @pytest.fixture(scope="module")
-def started_three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
-    with Processes(3, tmp_path_factory.mktemp("three")) as cluster:
+def started_three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(3, tmp_path_factory.mktemp("three"), PROGRAM, FLAGS, links=True) as cluster:
         cluster.start()
         yield cluster
 
 
 @pytest.fixture
-def three(started_three: Processes) -> Iterator[Processes]:
+def three(started_three: Cluster) -> Iterator[Cluster]:
     """Three members behind links; tests use keys of their own and heal what they break."""
     yield started_three
     started_three.heal()
@@ -27,13 +29,13 @@ def three(started_three: Processes) -> Iterator[Processes]:
 
 
 @pytest.fixture(scope="module")
-def started_one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Processes]:
-    with Processes(1, tmp_path_factory.mktemp("one"), links=False) as cluster:
+def started_one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with Cluster(1, tmp_path_factory.mktemp("one"), PROGRAM, FLAGS) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def one(started_one: Processes) -> Processes:
+def one(started_one: Cluster) -> Cluster:
     """A lone member."""
     started_one.start()
     return started_one

@@ -11,8 +11,9 @@ import grpc
 from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
 from tests.harness.client import Client, put_op
+from tests.harness.cluster import Cluster
 from tests.harness.locks import Locks, status_of
-from tests.harness.processes import PATIENCE_S, Processes, until_answered
+from tests.harness.processes import PATIENCE_S, until_answered
 
 SHORT_TTL = 2
 """The shortest there is with an election time-out of 1 s."""
@@ -36,7 +37,7 @@ def granted(client: Client, name: bytes, ttl: int) -> tuple[bytes, int]:
     return key, client.get(key).kvs[0].create_revision
 
 
-def test_scenario_11457_a_holder_that_paused_overwrites_nothing(three: Processes) -> None:
+def test_scenario_11457_a_holder_that_paused_overwrites_nothing(three: Cluster) -> None:
     """Scenario 1: it still thinks that it holds the lock; its lease has ended, and others work."""
     first, second = three.client(0), three.client(1)
     held = granted(first, b"paused", SHORT_TTL)
@@ -48,7 +49,7 @@ def test_scenario_11457_a_holder_that_paused_overwrites_nothing(three: Processes
     assert first.get(b"counter").kvs[0].value == b"2"
 
 
-def test_scenario_11456_a_lease_that_ends_in_the_line_gets_no_lock(three: Processes) -> None:
+def test_scenario_11456_a_lease_that_ends_in_the_line_gets_no_lock(three: Cluster) -> None:
     """Scenario 2: an error, and the line goes on without it."""
     client = three.client(0)
     held = Locks(client).lock(b"line", client.grant(60).ID).result()
@@ -60,7 +61,7 @@ def test_scenario_11456_a_lease_that_ends_in_the_line_gets_no_lock(three: Proces
     assert third.result().key
 
 
-def test_scenario_15247_a_leader_cut_off_answers_no_keep_alive(three: Processes) -> None:
+def test_scenario_15247_a_leader_cut_off_answers_no_keep_alive(three: Cluster) -> None:
     """Scenario 4: not while it still calls itself leader, nor later."""
     old = three.leader()
     client = three.client(old)
@@ -74,7 +75,7 @@ def test_scenario_15247_a_leader_cut_off_answers_no_keep_alive(three: Processes)
     assert until_answered(lambda: client.keep_alive_once(lease)).TTL == 60
 
 
-def test_scenario_14239_members_agree_on_leases_with_negative_ids(three: Processes) -> None:
+def test_scenario_14239_members_agree_on_leases_with_negative_ids(three: Cluster) -> None:
     """Scenario 7 (PR 14239, 13932): renewed during the grant, and after a restart of a member."""
     client, leases = three.client(0), [-1, -(2**63), 2**63 - 1]
     for lease in leases:
@@ -83,7 +84,7 @@ def test_scenario_14239_members_agree_on_leases_with_negative_ids(three: Process
         assert three.client(1).keep_alive_once(lease).TTL == 600
         client.put(b"negative/%d" % lease, b"", lease=lease)
     client.revoke(-1)
-    three.restart(three.followers()[0])
+    three.kill_and_start(three.followers()[0])
     for number in range(3):
         there = three.client(number).call("Lease/LeaseLeases", rpc_pb2.LeaseLeasesRequest())
         assert set(leases[1:]) <= {lease.ID for lease in there.leases}
@@ -99,7 +100,7 @@ def test_scenario_8_a_wall_clock_that_jumps_by_a_day_changes_nothing(tmp_path: P
     offset.write_text("0")
     program = (sys.executable, "-m", "tests.regressions.scenarios.skewed_server", str(offset))
     patient = ("--heartbeat-interval=300", "--election-timeout=3000")
-    with Processes(3, tmp_path / "members", program=program, flags=patient, links=False) as cluster:
+    with Cluster(3, tmp_path / "members", program=program, flags=patient) as cluster:
         cluster.start()
         client = cluster.client(0)
         term = cluster.status(0).raftTerm
@@ -116,7 +117,7 @@ def test_scenario_8_a_wall_clock_that_jumps_by_a_day_changes_nothing(tmp_path: P
             assert time.monotonic() - since >= short.TTL
         assert cluster.status(0).raftTerm == term
         restarted = cluster.followers()[0]
-        cluster.restart(restarted)  # a day before its last start, by its clock
+        cluster.kill_and_start(restarted)  # a day before its last start, by its clock
         for number in range(20):
             cluster.client(restarted).put(b"after/%d" % number)
         assert cluster.same_hash()

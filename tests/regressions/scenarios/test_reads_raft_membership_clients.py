@@ -15,7 +15,8 @@ from kvstore.pb import rpc_pb2
 from kvstore.testing.simulation.machines.node import ELECTION_S, Node
 from tests.harness import scenario_requests
 from tests.harness.client import put_op
-from tests.harness.processes import PATIENCE_S, Processes, until_answered
+from tests.harness.cluster import Cluster
+from tests.harness.processes import PATIENCE_S, until_answered
 from tests.harness.sampling import rest_long
 from tests.harness.scenario import Scenario
 
@@ -103,7 +104,7 @@ def test_scenario_14893_a_leader_comes_whatever_terms_and_logs_there_are() -> No
         assert scenario.simulation.loop.now - began < 10 * ELECTION_S
 
 
-def test_scenario_9586_a_real_member_that_comes_back_has_no_larger_term(three: Processes) -> None:
+def test_scenario_9586_a_real_member_that_comes_back_has_no_larger_term(three: Cluster) -> None:
     """Scenario 36: it asks before it votes, so its term stays while it is alone."""
     away, other = three.followers()
     with three.partitioned([away]):
@@ -118,7 +119,7 @@ def test_scenario_9586_a_real_member_that_comes_back_has_no_larger_term(three: P
 
 
 def test_scenario_1444_a_transaction_whose_answer_is_lost_is_not_repeated(
-    three: Processes, tmp_path: Path
+    three: Cluster, tmp_path: Path
 ) -> None:
     """Scenario 40 (jetcd 1444, 14890, 18424): the client of our workloads is told nothing, says
     that it does not know, and the counter has grown once."""
@@ -134,7 +135,7 @@ def test_scenario_1444_a_transaction_whose_answer_is_lost_is_not_repeated(
     assert (counter.version, counter.value) == (2, b"2")
 
 
-async def _lose_an_answer(links: Links, endpoint: str, three: Processes) -> None:
+async def _lose_an_answer(links: Links, endpoint: str, three: Cluster) -> None:
     def cut(link: Link) -> None:
         link.cut = True
 

@@ -11,13 +11,14 @@ from typing import Any
 import grpc
 import pytest
 
-from kvstore.cluster.processes.launch import wait_until
+from kvstore.cluster.processes.launch import PROGRAM, wait_until
 from kvstore.nemesis.faults import power_disk
 from kvstore.nemesis.faults.power_disk import PowerDisk
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.process import FATAL_EXIT
 from tests.harness.client import put_op
-from tests.harness.processes import PATIENCE_S, Processes
+from tests.harness.cluster import Cluster
+from tests.harness.processes import FLAGS, PATIENCE_S
 
 KILLS = 3
 CUTS = 4
@@ -44,7 +45,7 @@ def refusal(call: Callable[[], Any]) -> tuple[grpc.StatusCode, str]:
     return wait_until(attempt, PATIENCE_S, "a refusal")
 
 
-def test_scenario_18667_members_compacted_differently_answer_alike(three: Processes) -> None:
+def test_scenario_18667_members_compacted_differently_answer_alike(three: Cluster) -> None:
     """Scenario 20 (18667, PR 21432): one was away and one was killed while they compacted."""
     away, killed = three.followers()
     client = three.client(three.leader())
@@ -53,7 +54,7 @@ def test_scenario_18667_members_compacted_differently_answer_alike(three: Proces
         last = client.put(b"old/%d" % number).header.revision
     with three.partitioned([away]):
         client.compact(last)
-        three.restart(killed)
+        three.kill_and_start(killed)
     read = rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=b"old/", revision=last - 100))
     for number in range(3):
         three.wait_revision(number, last)
@@ -65,7 +66,7 @@ def test_scenario_18667_members_compacted_differently_answer_alike(three: Proces
     assert three.same_hash()
 
 
-def test_scenario_18799_a_failing_transaction_writes_nothing_anywhere(three: Processes) -> None:
+def test_scenario_18799_a_failing_transaction_writes_nothing_anywhere(three: Cluster) -> None:
     """Scenario 21: nor does it take a revision."""
     client = three.client(0)
     before = client.put(b"partial/", b"old").header.revision
@@ -81,7 +82,7 @@ def test_scenario_18799_a_failing_transaction_writes_nothing_anywhere(three: Pro
     assert three.same_hash()
 
 
-def test_scenario_14370_a_lone_member_killed_right_after_its_answer(one: Processes) -> None:
+def test_scenario_14370_a_lone_member_killed_right_after_its_answer(one: Cluster) -> None:
     """Scenario 27: there is nobody else who has the write."""
     client, random = one.client(0), Random(14370)
     expected = {}
@@ -89,7 +90,7 @@ def test_scenario_14370_a_lone_member_killed_right_after_its_answer(one: Process
         for number in range(random.randrange(1, 40)):
             key, value = b"answered/%d" % number, b"%d" % kill
             expected[key] = (value, client.put(key, value).header.revision)
-        one.restart(0)
+        one.kill_and_start(0)
         found = client.prefix(b"answered/").kvs
         assert {kv.key: (kv.value, kv.mod_revision) for kv in found} == expected
 
@@ -113,7 +114,7 @@ def test_scenario_16596_a_power_cut_during_the_first_start(
 ) -> None:
     """Scenario 29: at the first, second, third file; it starts afterwards, as a new member or as
     the one that it has become, and takes writes."""
-    with Processes(1, tmp_path / "members", links=False) as cluster:
+    with Cluster(1, tmp_path / "members", PROGRAM, FLAGS) as cluster:
         member = cluster.members[0]
         for cut in range(CUTS):
             member.data_dir = power.folder / f"data{cut}"
@@ -137,7 +138,7 @@ def test_scenario_16596_a_power_cut_during_the_first_start(
             _sync(power.folder)
 
 
-def test_scenario_32_a_failed_write_ends_the_member(one: Processes) -> None:
+def test_scenario_32_a_failed_write_ends_the_member(one: Cluster) -> None:
     """Scenario 32: from some byte on the system refuses to write its files. What was acknowledged
     is there after the next start, nothing else was acknowledged, and it did not go on."""
     client = one.client(0)
@@ -162,7 +163,7 @@ def test_scenario_32_a_failed_write_ends_the_member(one: Processes) -> None:
 
 
 def test_scenarios_11888_18055_13933_killed_around_the_receipt_of_snapshots(
-    three: Processes,
+    three: Cluster,
 ) -> None:
     """Scenarios 23 and 31: over an older store, with one snapshot right after another; it starts
     again each time, with the applied index that goes with its data."""
@@ -192,7 +193,7 @@ def test_scenarios_11888_18055_13933_killed_around_the_receipt_of_snapshots(
 def test_scenario_32_a_device_that_fails_ends_the_member(power: PowerDisk, tmp_path: Path) -> None:
     """Scenario 32: writes and syncs are I/O errors from one moment on; the member answers no
     write, and ends by itself."""
-    with Processes(1, tmp_path / "members", links=False) as cluster:
+    with Cluster(1, tmp_path / "members", PROGRAM, FLAGS) as cluster:
         member = cluster.members[0]
         member.data_dir = power.folder / "data"
         cluster.start()

@@ -15,7 +15,8 @@ from kvstore.pb.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
-from tests.harness.processes import PATIENCE_S, Processes, until_answered, watch_call
+from tests.harness.cluster import Cluster
+from tests.harness.processes import PATIENCE_S, until_answered, watch_call
 from tests.mutants.planted import variants
 from tests.mutants.planted.symptoms.stage import NEVER_S, SHORT_LOG, Stage, error_of, shorten_log
 
@@ -28,7 +29,7 @@ def _put(key: bytes, value: bytes = b"", lease: int = 0) -> RequestOp:
     return RequestOp(request_put=PutRequest(key=key, value=value, lease=lease))
 
 
-def _move_leader(cluster: Processes, target: int) -> None:
+def _move_leader(cluster: Cluster, target: int) -> None:
     target_id = cluster.status(target, PATIENCE_S).header.member_id
 
     def leads() -> bool:
@@ -39,7 +40,7 @@ def _move_leader(cluster: Processes, target: int) -> None:
     until_answered(lambda: cluster.client(target).put(b"k", b"old"))
 
 
-def _cluster_with_a_patient_leader(stage: Stage, *flags: str) -> Processes:
+def _cluster_with_a_patient_leader(stage: Stage, *flags: str) -> Cluster:
     """Start three members. Member 0 leads, and takes long to notice that it has no quorum."""
     cluster = stage.cluster(3, *flags, start=False, links=True)
     cluster.own_flags[0] = ["--election-timeout=40000"]
@@ -48,7 +49,7 @@ def _cluster_with_a_patient_leader(stage: Stage, *flags: str) -> Processes:
     return cluster
 
 
-def _overwrite_on_the_majority(cluster: Processes) -> None:
+def _overwrite_on_the_majority(cluster: Cluster) -> None:
     until_answered(lambda: cluster.client(1).put(b"k", b"new", timeout=NEVER_S))
 
 

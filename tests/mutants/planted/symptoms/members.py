@@ -54,7 +54,7 @@ def pre_votes_of_an_earlier_term_are_dropped(stage: Stage) -> bool:
     cluster = stage.cluster(3, *timing, links=True)
     survivor, stray = cluster.followers()
     cluster.own_flags[stray] = ["--pre-vote=false"]
-    cluster.restart(stray)
+    cluster.kill_and_start(stray)
     with cluster.partitioned([stray]):
         until_answered(lambda: cluster.client(survivor).put(b"longer log"))
         time.sleep(5)  # for five campaigns or more; no response tells a candidate's term

@@ -11,7 +11,8 @@ import grpc
 from jepsen.client import DEFAULT_TIMEOUT, Client
 from kvstore.cluster.processes.launch import MemberEnded, NotInTime, wait_until
 from kvstore.pb import rpc_pb2
-from tests.harness.processes import PATIENCE_S, Processes
+from tests.harness.cluster import Cluster
+from tests.harness.processes import PATIENCE_S
 from tests.mutants.planted import server, variants
 from tests.mutants.planted.registry import Plant
 from tests.mutants.programs import module_program
@@ -35,9 +36,9 @@ class Stage:
             return server.program(name)
         return module_program(variants.__name__, variant.__name__, name)
 
-    def cluster(self, size: int = 1, *flags: str, start: bool = True, **options: Any) -> Processes:
-        options = {"program": self.program(), "flags": flags, "links": False, **options}
-        cluster = self.cleanup.enter_context(Processes(size, self.directory / "members", **options))
+    def cluster(self, size: int = 1, *flags: str, start: bool = True, **options: Any) -> Cluster:
+        options = {"program": self.program(), "flags": flags, **options}
+        cluster = self.cleanup.enter_context(Cluster(size, self.directory / "members", **options))
         if start:
             cluster.start()
         return cluster
@@ -80,14 +81,14 @@ def happens(condition: Callable[[], Any], timeout_s: float = NEVER_S) -> bool:
     return True
 
 
-def has_crashed(cluster: Processes, number: int) -> bool:
+def has_crashed(cluster: Cluster, number: int) -> bool:
     """Return whether a member has ended. A member that still answers has not."""
     if error_of(lambda: cluster.client(number).health()):
         return happens(lambda: not cluster.members[number].running)
     return False
 
 
-def starts(cluster: Processes, number: int) -> bool:
+def starts(cluster: Cluster, number: int) -> bool:
     try:
         cluster.start(number)
     except MemberEnded:
@@ -95,7 +96,7 @@ def starts(cluster: Processes, number: int) -> bool:
     return True
 
 
-def shorten_log(cluster: Processes, client: Client, beyond: int = 0) -> None:
+def shorten_log(cluster: Cluster, client: Client, beyond: int = 0) -> None:
     """Write until member 0, which has the flags `SHORT_LOG`, has dropped the start of its log."""
 
     def is_short() -> bool:

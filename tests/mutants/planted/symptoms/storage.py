@@ -99,5 +99,5 @@ def entry_after_the_first_page_is_skipped(stage: Stage) -> bool:
     client, count = cluster.client(0), 15
     for number in range(count):
         client.put(b"k/%d" % number, bytes(100_000))
-    cluster.restart(0)
+    cluster.kill_and_start(0)
     return until_answered(lambda: client.prefix(b"k/", count_only=True)).count == count - 1

@@ -6,7 +6,8 @@ from functools import partial
 
 from kvstore.cluster.processes.launch import MemberEnded, wait_until
 from kvstore.pb import rpc_pb2
-from tests.harness.processes import PATIENCE_S, Processes
+from tests.harness.cluster import Cluster
+from tests.harness.processes import PATIENCE_S
 from tests.mutants.planted.server import UNBROKEN
 from tests.mutants.planted.symptoms.stage import (
     SHORT_LOG,
@@ -21,7 +22,7 @@ from tests.mutants.planted.symptoms.stage import (
 )
 
 
-def _learner_that_got_its_users_by_a_snapshot(stage: Stage) -> Processes:
+def _learner_that_got_its_users_by_a_snapshot(stage: Stage) -> Cluster:
     cluster = stage.cluster(1, *SHORT_LOG, users=USERS)
     shorten_log(cluster, log_in(cluster.client(0)), beyond=20)
     with suppress(MemberEnded):
