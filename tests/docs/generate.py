@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 
 from tests.conformance import report as conformance
-from tests.docs import api, checks, commands, faults, flags, limits, metrics, results
+from tests.docs import api, checks, commands, faults, flags, limits, metrics
 from tests.docs.pages import GENERATED_BELOW, ROOT
 
 PAGES: Mapping[str, Callable[[], str]] = {
@@ -18,7 +18,6 @@ PAGES: Mapping[str, Callable[[], str]] = {
     "docs/reference/flags.md": flags.render,
     "docs/reference/limits.md": limits.render,
     "docs/reference/metrics.md": metrics.render,
-    "jepsen/results/README.md": results.render,
 }
 
 

@@ -200,3 +200,12 @@ def test_in_a_fresh_clone_of_main_the_change_is_the_commits_of_six_hours(git):
     assert base_of_clone("change") == earlier_work
     commit(git, "02 11:01")
     assert base_of_clone("later") == first
+
+
+def test_every_entry_of_the_fixed_set_names_a_test_that_exists():
+    """After a move, CI would otherwise leave the test out without a word."""
+    for entry in fixed_set.LONG_TESTS:
+        place, _, name = entry.partition("::")
+        path = ROOT / "tests" / place
+        assert path.exists(), entry
+        assert not name or f"def {name.partition('[')[0]}" in path.read_text(), entry
