@@ -53,6 +53,7 @@ def use_the_store(user: Environment) -> None:
             with urllib.request.urlopen(address, timeout=60) as page:
                 assert b"/static/main.js" in page.read()
         user.run(f"kvstore snapshot save {local} backup.db")
+        assert "greeting" in user.run("kvstore log --data-dir=local")
         assert "hit 1 member" in user.run("kvstore fault restart leader --data-dir=local")
         assert user.run(f"kvstore del {local} greeting") == "1\n"
         assert "deleted\n- hello" in user.run(f"kvstore history {local} greeting")
