@@ -115,7 +115,7 @@ class Load:
         for flag, texts in LIMITS.items():
             if tuning.setting(flag, cluster.flags) is not None:
                 self._log.limits += texts
-        cluster._interceptor_for = self._log.interceptor
+        cluster.interceptor_for = self._log.interceptor
 
     async def resume(self, workload: Workload, seed: int, clients: int, rate: float) -> None:
         """After `finish`, start the clients of one workload again."""
@@ -183,7 +183,7 @@ class Load:
             await workload.stop()
         for connection in self._by_name.values():
             await connection.close()
-        self._cluster._interceptor_for = None
+        self._cluster.interceptor_for = None
         self._log.close()
 
     async def _probe(self, connection: Connection) -> None:

@@ -78,9 +78,6 @@ class Cluster(BaseCluster):
     calls: CallProxy | None
     links: Links | Namespaces | None
     _new_layout: Callable[..., Layout] = Layout
-    _disposable = False
-    """Whether the data is temporary, so that members may skip fsync."""
-    _sets_no_proxy = True
 
     def __init__(
         self,
@@ -135,12 +132,14 @@ class Cluster(BaseCluster):
         self.flags = tuple(map(str, flags))
         self._channels: dict[int, grpc.Channel] = {}
         self.directory = directory
+        self.disposable = False  # if the data is temporary, members may skip fsync
+        self.sets_no_proxy = True
         parsed = parse_users(users or {})
         self.root_password = parsed[ROOT].password if parsed else ""
-        self._interceptor_for: Callable[[str], Any] | None = None
-        """Returns a gRPC interceptor for the `channel` to the member of this name."""
+        # Returns a gRPC interceptor for the `channel` to the member of this name.
+        self.interceptor_for: Callable[[str], Any] | None = None
         self.admin = Admin(self, parsed, partial(probes.send_by_grpc, self))
-        self._layout = layout = self._new_layout(
+        self.layout = layout = self._new_layout(
             directory,
             links,
             client_links,
@@ -151,7 +150,7 @@ class Cluster(BaseCluster):
             _own_user,
             _client_ports,
         )
-        self._clients_made = Clients(self, layout.scheme, parsed)
+        self.clients_made = Clients(self, layout.scheme, parsed)
         self.tls = layout.certificates.client if layout.certificates else None
         self.links = layout.links
         self.calls = layout.calls
@@ -161,17 +160,17 @@ class Cluster(BaseCluster):
         except BaseException:
             self._close_proxies()
             raise
-        self._journal = Journal(self.members)
-        self.injections = Injections(self.members, self._journal.record)
+        self.journal = Journal(self.members)
+        self.injections = Injections(self.members, self.journal.record)
         self.link_faults = LinkFaults(lambda: self.links, self.injections)
 
     def _member(self, number: int) -> Member:
-        return self._layout.member(number, self.flags)
+        return self.layout.member(number, self.flags)
 
     def _begin(self, operation: str, *numbers: int) -> None:
         """Check the members of an operation, and record it for `report`."""
         self._require(*numbers)
-        self._journal.record(" ".join([operation, *(self.members[i].name for i in numbers)]))
+        self.journal.record(" ".join([operation, *(self.members[i].name for i in numbers)]))
 
     @property
     def numbers(self) -> list[int]:
@@ -188,7 +187,7 @@ class Cluster(BaseCluster):
     @property
     def client_urls(self) -> list[str]:
         """`endpoints` with ``http://`` or ``https://``."""
-        return self._clients_made.urls(self.numbers)
+        return self.clients_made.urls(self.numbers)
 
     def client(self, *numbers: Target, **options: Any) -> Client:
         """Return a new client for the given members (by default all). The cluster closes it.
@@ -197,11 +196,11 @@ class Cluster(BaseCluster):
         ``user="app"`` selects another user, and ``user=""`` skips the login. Raises ValueError if
         you name a user that is not in the cluster's `users`, and do not pass `password`.
         """
-        return self._clients_made.open(self.resolve(*numbers), options)
+        return self.clients_made.open(self.resolve(*numbers), options)
 
     def async_client(self, *numbers: Target, **options: Any) -> AsyncClient:
         """Return a new `AsyncClient`. The arguments are the same as for `client`."""
-        return self._clients_made.open_async(self.resolve(*numbers), options)
+        return self.clients_made.open_async(self.resolve(*numbers), options)
 
     def channel(self, number: Target) -> grpc.Channel:
         """Return a reusable gRPC channel that connects to one member without any proxy."""
@@ -209,20 +208,20 @@ class Cluster(BaseCluster):
         if number not in self._channels:
             endpoint = self.members[number].own_endpoint
             self._channels[number] = open_channel(endpoint, self.tls)
-        if self._interceptor_for is None:
+        if self.interceptor_for is None:
             return self._channels[number]
-        interceptor = self._interceptor_for(self.members[number].name)
+        interceptor = self.interceptor_for(self.members[number].name)
         return grpc.intercept_channel(self._channels[number], interceptor)
 
     def command(self, number: int) -> list[str]:
         """Return the full command line of a member."""
         member = self.members[number]
         program = member.program or self.program
-        skips_syncs = self._disposable and program == PROGRAM  # others may lack the flag
+        skips_syncs = self.disposable and program == PROGRAM  # others may lack the flag
         return [
             *member.place.inside,
             *program,
-            *self._layout.flags(member, [self.members[i] for i in self.numbers]),
+            *self.layout.flags(member, [self.members[i] for i in self.numbers]),
             *(["--bcrypt-cost=4"] if self.admin.users else []),  # the minimum, for speed
             *(["--unsafe-no-fsync"] if skips_syncs else []),
             *self.flags,
@@ -238,7 +237,7 @@ class Cluster(BaseCluster):
         """
         chosen = self.resolve(*numbers) or [i for i in self.numbers if not self.members[i].running]
         self._begin("start", *chosen)
-        if self._sets_no_proxy:
+        if self.sets_no_proxy:
             OWN_EXEMPTIONS.hold(self)
         for number in chosen:
             command = self.command(number)
@@ -259,7 +258,7 @@ class Cluster(BaseCluster):
     def _is_unknown_to_peers(self, member: Member, command: list[str]) -> bool:
         """Return whether no other process can have this member's address in its member list."""
         is_first_start = len(self.members) == 1 and member.process is None
-        generated = {*PROGRAM, *self._layout.flags(member, self.members)}
+        generated = {*PROGRAM, *self.layout.flags(member, self.members)}
         added = " ".join({*command, *member.environment} - generated)
         has_drawn_port = self._new_layout is Layout and not _SETS_PEER_URLS.search(added)
         is_unwrapped = tuple(command[: len(PROGRAM)]) == PROGRAM  # a wrapper may start it again
@@ -575,14 +574,14 @@ class Cluster(BaseCluster):
 
     def report(self) -> str:
         """Return a text with the faults injected so far and each member's last log lines."""
-        return self._journal.report()
+        return self.journal.report()
 
     # Shutdown.
 
     def close(self) -> None:
         """Kill all members, and close the cluster's clients and proxies. The data stays."""
         try:
-            self._clients_made.close()
+            self.clients_made.close()
         finally:
             OWN_EXEMPTIONS.release(self)
             for channel in self._channels.values():

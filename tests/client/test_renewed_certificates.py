@@ -67,7 +67,7 @@ def etcd_with_tls(tmp_path):
 def test_an_idle_client_takes_up_a_new_certificate(shared_etcd, connect, files, monkeypatch):
     for module in ("connection", "dialer"):
         monkeypatch.setattr(f"kvstore.client.{module}.FRESH_S", 0)
-    authority = shared_etcd._layout.certificates.authority
+    authority = shared_etcd.layout.certificates.authority
     issue(authority, "old", files)
     client = connect(shared_etcd.client_urls, tls=replace(files, cacert=shared_etcd.tls.cacert))
     with pytest.raises(PermissionDenied):

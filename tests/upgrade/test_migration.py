@@ -249,7 +249,7 @@ def test_a_learner_with_a_pending_snapshot_opens(tmp_path: Path, first: Version)
     with Cluster(1, tmp_path, program=program, flags=flags, links=False) as cluster:
         cluster.start()
         fill(cluster.endpoints[0])
-        cluster.members.append(learner := cluster._member(1))
+        cluster.members.append(learner := cluster.layout.member(1, cluster.flags))
         learner.removed = True
         membership.add(cluster, 1, True, WAIT_S)
         cluster.start(1, wait=False)

@@ -36,7 +36,7 @@ def defragment(draws: Draws) -> None:
 def _spare_urls(cluster: Cluster) -> list[str]:
     """Return peer URLs on ports that belong to this cluster, and where no member listens."""
     while len(cluster.members) < len(cluster.numbers) + _SPARE_URLS:
-        cluster.members.append(cluster._member(len(cluster.members)))
+        cluster.members.append(cluster.layout.member(len(cluster.members), cluster.flags))
         cluster.members[-1].removed = True
     return [member.peer_url for member in cluster.members if member.removed][-_SPARE_URLS:]
 

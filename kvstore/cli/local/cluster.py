@@ -73,8 +73,6 @@ class LocalCluster(Cluster):
         user_flags: the words of ``--flags``.
     """
 
-    _sets_no_proxy = False  # the greeting tells the user how to set no_proxy instead
-
     def __init__(
         self,
         ports: Sequence[int],
@@ -95,6 +93,7 @@ class LocalCluster(Cluster):
             call_faults=faults,
             tls="mutual" if folder else False,
         )
+        self.sets_no_proxy = False  # the greeting tells the user how to set no_proxy instead
         self.folder = folder
         self.client_address = client_address
         self.user_flags = user_flags
@@ -118,12 +117,12 @@ class LocalCluster(Cluster):
 
     def client_url(self, member: Member) -> str:
         """Return the URL that a member advertises to clients."""
-        return f"{self._layout.scheme}://{member.endpoint.replace(HOST, self.client_address)}"
+        return f"{self.layout.scheme}://{member.endpoint.replace(HOST, self.client_address)}"
 
     def listen_urls(self, member: Member) -> list[str]:
         """Return the client URLs on which a member's own process listens, loopback first."""
         is_exposed = self.client_address != HOST and self.calls is None
-        loopback = f"{self._layout.scheme}://{member.own_endpoint}"
+        loopback = f"{self.layout.scheme}://{member.own_endpoint}"
         return [loopback, self.client_url(member)] if is_exposed else [loopback]
 
     def named(self, names: Collection[str]) -> list[Member]:

@@ -229,7 +229,7 @@ class LocalFaults:
                 "left_s": heals_at and max(0, heals_at - time.monotonic()),
             }
 
-        if cluster._disposable:
+        if cluster.disposable:
             layout = {
                 "size": len(cluster.members),
                 "base_port": cluster.members[0].place.dialed_port,
@@ -248,7 +248,7 @@ class LocalFaults:
             "running": [member.name for member in cluster.members if member.running],
             "faults": [describe(fault) for fault in active],
             "ended": [describe(fault) for fault in injected if fault not in active],
-            "ephemeral": cluster._disposable,
+            "ephemeral": cluster.disposable,
             "start_command": f"{kvstore_command()} local --faults {flags}".strip(),
             **self.timeline.json(),
         }

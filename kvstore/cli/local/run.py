@@ -263,7 +263,7 @@ class _Run:
             say=self.say,
         )
         stack.callback(cluster.close)
-        cluster._disposable = options.ephemeral
+        cluster.disposable = options.ephemeral
         check_log_is_inside(cluster.members[0])  # several members could never share one log
         dashboard = None
         if not options.no_ui:

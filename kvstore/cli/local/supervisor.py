@@ -319,7 +319,7 @@ class Supervisor:
         cluster.stopping = True
         if self._plane:
             self._plane.close()
-        if self._skip_graceful_stop or cluster._disposable:
+        if self._skip_graceful_stop or cluster.disposable:
             return
         signal_all(self._members, signal.SIGCONT)
         if self._dashboard:  # stop it before the members, so that it can delete its probe keys

@@ -68,7 +68,7 @@ def await_service(cluster: Cluster, *numbers: int) -> None:
 def spare_member(cluster: Cluster) -> int:
     """Return the number of a member that is not in the cluster and has no data."""
     if len(cluster.numbers) == len(cluster.members):
-        member = cluster._member(len(cluster.members))
+        member = cluster.layout.member(len(cluster.members), cluster.flags)
         member.removed = True
         shim.copy_to(member, cluster.members[0])
         cluster.members.append(member)

@@ -165,7 +165,7 @@ def test_a_certificate_keeps_its_user_and_a_stranger_is_refused(tmp_path, progra
             files = ()
             if name is not None:
                 files = (tmp_path / f"{name}.pem", tmp_path / f"{name}.key")
-                authority = cluster._layout.certificates.authority
+                authority = cluster.layout.certificates.authority
                 authority.issue(name, (), CLIENT_USAGE, datetime.now(UTC), 1).write(*files)
             tls = Tls(cluster.tls.cacert, *map(str, files))
             with open_channel(cluster.endpoints[0], tls) as channel:
