@@ -45,7 +45,7 @@ class Plan:
     """Faults that are left out, by their number in the run, from 1 on."""
 
     files: bool | None = None
-    """Whether logs and backends are real files (`testing.world.files`); None: with every fourth
+    """Whether logs and backends are real files (`machines.files`); None: with every fourth
     seed. The run is the same either way."""
     mistakes: bool = False
     """Whether it is a run of `operator_errors`. Only `members`, `without` and `skip` count

@@ -10,12 +10,12 @@ api          `Simulation`, which the test gets
 chaos        the faults that a seed draws from the catalogue
 invariants   `always` and `sometimes`; `returns` tells a computed None from no result
 freezes      pauses a process in the middle of its code
-process      a user's function, which can be paused, killed and cut off
+world        a run's processes: each is a user's function, which can be paused, killed and cut off
 channel      replaces grpc.aio for that function
 relay        carries a call through the proxy of `kvstore.cluster.proxies.rpcs` to a member
-members      three members of `kvstore.testing.simulation.machines`, and the links between them
+members      three members on simulated `machines`, and the links between them
 sandbox      virtual clocks, seeded randomness, and errors for real sockets and processes
-incarnation  the state that the threads and event loops of a process share
+event_loop   a process's event loops, and the state that they and its threads share
 fibers       simulated threads, with `executors`, `locks`, `threads` and `stalls`
 files        releases a process's files at its exit; `remains` frees its memory after a kill
 """
