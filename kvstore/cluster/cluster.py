@@ -111,9 +111,9 @@ class Cluster(BaseCluster):
             `compact_watch`, `cut_watch`, `fail_release` and `expire_tokens`.
         network: "namespaces" gives each member its own address in a network namespace. Faults can
             then hit every link, including the connections from the `Cluster` object to the members.
-            Your test process must run as root, and must call `unshare.enter` before it creates the
-            cluster. Otherwise, the constructor raises NamespaceError (see
-            `kvstore.cluster.proxies.links.namespaces`).
+            Your test process must run as root, and must call
+            `kvstore.cluster.proxies.links.unshare.enter` before it creates the cluster. Otherwise,
+            the constructor raises NamespaceError (see `kvstore.cluster.proxies.links.namespaces`).
         tls: serve clients over TLS; "mutual" also demands a client certificate.
         peer_tls: make members connect to each other over TLS, and demand a certificate on the peer
             ports. This option requires `tls`.

@@ -50,7 +50,8 @@ class Simulation:
 
     Each seed gets a new simulation.
 
-    The fault methods have the same names, arguments and results as those of `Cluster`.
+    The fault methods take the same arguments as those of `Cluster`. There is no `lag`, and `heal`
+    always brings back killed and paused members.
 
     Attributes:
         endpoints: the members' addresses, which are also in ``ETCDCTL_ENDPOINTS``.
