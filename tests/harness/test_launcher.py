@@ -88,10 +88,10 @@ def test_what_a_fork_cannot_imitate_gets_a_real_start(tmp_path, launcher, comman
 KILLED = """
 import os, pathlib, signal, sys
 from kvstore.testing import Cluster
-from kvstore.cluster.processes import processes
+from kvstore.cluster.processes import launch
 from tests.harness.launcher import Launcher
 
-processes.ProcessGroup = launcher = Launcher()
+launch.ProcessGroup = launcher = Launcher()
 cluster = Cluster(1, pathlib.Path(sys.argv[1]), links=False)
 cluster.start()
 cluster.pause(0)

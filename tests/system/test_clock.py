@@ -14,14 +14,24 @@ from kvstore.system import clock
 
 ROOT = Path(__file__).parents[2]
 TOOLS = ("cluster", "nemesis", "testing")
+ON_REAL_MEMBERS = (
+    "aimed",
+    "changes",
+    "fair_time",
+    "lagging",
+    "leaders",
+    "links",
+    "shim",
+    "snapshots",
+    "syncs",
+    "power_disk",
+)
 OWN_PROCESS = (
     "testing/chaos/",
-    "nemesis/faults/",
-    "nemesis/driver",
-    "nemesis/progress",
-    "nemesis/sampling",
+    *(f"nemesis/{name}.py" for name in ("driver", "progress", "run_log", "sampling", "script_run")),
+    *(f"nemesis/faults/{name}.py" for name in ON_REAL_MEMBERS),
 )
-"""Only ``kvstore chaos`` imports these."""
+"""Only ``kvstore chaos`` runs these."""
 IN_OTHER_PROGRAMS = (
     "client/**/*.py",
     "system/*.py",

@@ -7,6 +7,7 @@ import grpc
 from google.protobuf.message import Message
 
 from kvstore.client import Rpcs
+from kvstore.client.timeouts import CallTimeout
 from kvstore.cluster.members.view import ClusterView
 
 
@@ -15,7 +16,9 @@ def starter(
 ) -> Callable[[Message], grpc.Future]:
     """Return a function that begins a call. Its token is soon outdated."""
     call = Rpcs(cluster.channel(number))[rpc]
-    return partial(call.future, timeout=timeout_s, metadata=cluster.admin.metadata(number))
+    return partial(
+        call.future, timeout=CallTimeout(timeout_s), metadata=cluster.admin.metadata(number)
+    )
 
 
 def flood(

@@ -3,25 +3,19 @@
 import functools
 import subprocess
 from collections.abc import Sequence
+from typing import Final
 
 from kvstore.api.version import own_version
 from kvstore.cluster.processes.environment import child_environment
-from kvstore.cluster.processes.launch import PROGRAM
+from kvstore.cluster.processes.launch import PROGRAM, run_within
+
+_ANSWER_S: Final = 30.0
 
 
 def ask(program: Sequence[str], option: str) -> str:
     """Return what a server prints for an option such as ``--help``; "" if it does not answer."""
     try:
-        completed = subprocess.run(
-            [*program, option],
-            env=child_environment(),
-            stdin=subprocess.DEVNULL,
-            capture_output=True,
-            text=True,
-            errors="replace",
-            timeout=30,
-            check=False,
-        )
+        completed = run_within([*program, option], _ANSWER_S, child_environment())
     except OSError, subprocess.TimeoutExpired:
         return ""
     return completed.stdout + completed.stderr

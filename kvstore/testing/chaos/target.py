@@ -11,7 +11,7 @@ from kvstore.testing.chaos.copies import Copy
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """Implements `kvstore.cluster.faults.backend.Copy`. Any thread may call its methods."""
+    """Implements `kvstore.nemesis.scene.Copy`. Any thread may call its methods."""
 
     copy: Copy
     proxy: CallProxy
