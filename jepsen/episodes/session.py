@@ -145,7 +145,6 @@ class Session:
         # A simple token names a log index, for which etcd would wait on the new cluster.
         self._tokens.clear()
         self.ended_tokens.clear()
-        self.cluster.admin.forget_token()
         self.after_fault()
         request = rpc_pb2.MemberListRequest(linearizable=True)
         listed = self.cluster.admin.call(self.present[0], "Cluster/MemberList", request, RECOVERY_S)

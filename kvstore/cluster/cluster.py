@@ -620,6 +620,7 @@ def restore(cluster: Cluster, snapshot: Path, flags: Sequence[str]) -> Injection
         for number in cluster.numbers:  # first, so that a bad file leaves the cluster untouched
             restoring.restore_member(cluster, number, snapshot, restored, flags)
         backup = cluster._replace_data(members, restored)
+    cluster.admin.forget_token()  # a simple token names a log index, for which etcd would wait
     for member in members:
         member.learner = False
     detail = f"to {snapshot.name}; the previous data is in {backup}"

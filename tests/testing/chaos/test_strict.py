@@ -330,7 +330,7 @@ def test_a_copy_that_is_cut_off_waits_while_the_other_one_works(tmp_path):
 def test_a_named_step_that_the_cluster_cannot_have_is_left_out(tmp_path):
     options = [*QUICK, "--faults=fail", "--steps=cut@1", "--check=true"]
     code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", GRPC)
-    assert (code, "left out: cut (it needs two members)" in output) == (3, True), output
+    assert (code, "left out: cut (it needs 2 members)" in output) == (3, True), output
 
 
 @pytest.mark.long
