@@ -19,7 +19,7 @@ import grpc
 from grpc._cython import cygrpc
 
 from kvstore.client import green, worker, worker_pool
-from kvstore.system import procfs
+from kvstore.system import libc, procfs
 from kvstore.system.clock import monotonic
 
 DRAIN_S: Final = 3.0
@@ -99,6 +99,8 @@ class Forks:
                 self._inherit(f"{_ASYNC}. Under uWSGI, pass --lazy-apps")
             elif any(channel.held for channel in self._active()):
                 self._inherit(_WITHOUT_HOOKS)
+            elif self._spare and _fork_support_is_off():
+                self._inherit(_DISABLED)
             else:
                 self._inherit("")
         return not self._parents_obstacle
@@ -164,8 +166,7 @@ class Forks:
             return _BUSY
         if self._spare:
             self._shut_down_grpcio()
-        support = os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower()
-        if self._used_elsewhere and support in ("0", "false", "no"):
+        if self._used_elsewhere and _fork_support_is_off():
             return _DISABLED
         return next(filter(None, _pollers()), "")
 
@@ -183,6 +184,10 @@ class Forks:
         self._used_elsewhere = running
         if not procfs.mounted():
             time.sleep(BRIEF_S)
+
+
+def _fork_support_is_off() -> bool:
+    return os.environ.get("GRPC_ENABLE_FORK_SUPPORT", "").lower() in ("0", "false", "no")
 
 
 def _core_is_running() -> bool:
@@ -221,3 +226,4 @@ def _register() -> None:
 
 FORKS: Final = Forks()
 _register()
+libc.forget_waiters_at_forks()  # an idle worker is such a waiter

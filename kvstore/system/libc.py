@@ -58,6 +58,20 @@ def die_with_parent() -> None:
     LIBC.prctl(_PR_SET_PDEATHSIG, ctypes.c_ulong(signal.SIGKILL))
 
 
+def forget_waiters_at_forks() -> None:
+    """Have every forked child forget the threads that waited for Python's locks and queues.
+
+    Python lists those threads in a table whose entries lie on their stacks. A child gives the
+    stacks to new threads, and then crashes in the table. `os.fork` clears the table, but a fork in
+    C code does not. This registers the same step with the C library.
+    """
+    clear = getattr(ctypes.pythonapi, "_PyParkingLot_AfterFork", None)
+    # glibc exports pthread_atfork(3) only under this name, with a fourth argument.
+    register = getattr(LIBC, "__register_atfork", None) or getattr(LIBC, "pthread_atfork", None)
+    if clear and register:
+        register(None, None, clear, None)
+
+
 def remove_lmdb_semaphores(data_dir: Path) -> None:
     """Remove the named semaphores of a member that is not running.
 

@@ -307,6 +307,44 @@ def test_after_a_fork_without_hooks_the_child_is_told_before_it_starts_a_thread(
     assert all("--lazy-apps or --py-call-uwsgi-fork-hooks" in line for line in refusals)
 
 
+def test_after_a_fork_without_hooks_new_threads_may_reuse_an_idle_workers_stack(run):
+    script = """
+        import ctypes
+        from kvstore.client import worker_pool
+        worker_pool.IDLE_S = 600
+        threading.stack_size(2**20)  # too small for grpcio's threads, so that ours get the stack
+        etcd.put("k", "stored")
+        while not any(f.f_code.co_name == "_next_message" for f in sys._current_frames().values()):
+            time.sleep(0.01)
+        if ctypes.PyDLL(None).fork() == 0:
+            together = threading.Barrier(16)
+            def overwrite_stack(depth=200):
+                return list(map(overwrite_stack, [depth - 1])) if depth else together.wait()
+            threads = [threading.Thread(target=overwrite_stack) for _ in range(together.parties)]
+            for step in (threading.Thread.start, threading.Thread.join):
+                list(map(step, threads))
+            print(etcd.value("k"), flush=True)
+            os._exit(0)
+        assert os.wait()[1] == 0
+    """
+    assert run(script) == ["stored"]
+
+
+@pytest.mark.parametrize(
+    ("before", "expected"), [("", "None"), ("etcd.get('k')", "unset that variable")]
+)
+def test_a_fork_without_hooks_needs_grpcios_support_only_after_a_call(run, before, expected):
+    script = f"""
+        import ctypes
+        {before}
+        os.fork = ctypes.PyDLL(None).fork
+        sys.exit = lambda: sys.stdout.flush() or os._exit(0)
+        in_child(lambda: etcd.value("k"))
+    """
+    (line,) = run(script, GRPC_ENABLE_FORK_SUPPORT="0")
+    assert line.endswith(expected)
+
+
 @pytest.mark.long
 def test_under_gevent_the_collector_and_a_kill_leave_no_lock_held(run):
     script = """
