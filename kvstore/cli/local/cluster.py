@@ -281,6 +281,9 @@ class LocalCluster(Cluster):
             time.sleep(REMOVAL_S)
         for member in lost:
             files = self._open_files[member.name]
+            # A copy in place can crash the member before this check finds it running.
+            if causes.has_failed(member) and files.are_overwritten():
+                self._unsaved.add(member.name)
             if member.name in self._unsaved or files.has_lost_entries or files.are_deleted():
                 self._restore_working_dir()
                 saved = files.save()

@@ -410,8 +410,10 @@ def test_a_lagging_member_restarts_without_a_warning_while_the_others_stay_pause
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize("crashes", [False, True])
-def test_a_log_that_is_put_back_before_the_supervisor_looks_again_gets_a_warning(started, crashes):
+@pytest.mark.parametrize(("how", "crashes"), [("-a", False), ("-a", True), ("-R", True)])
+def test_a_log_that_is_put_back_before_the_supervisor_looks_again_gets_a_warning(
+    started, how, crashes
+):
     machine = started(1)
     machine.local.process.send_signal(signal.SIGSTOP)
     machine.copy("old")
@@ -419,8 +421,12 @@ def test_a_log_that_is_put_back_before_the_supervisor_looks_again_gets_a_warning
     # With these two, the member would notice the copy itself, or crash.
     (machine.cwd / "old/infra1.etcd/member/snap/db").unlink()
     (machine.cwd / "old/infra1.etcd/member/snap/db-lock").unlink()
-    subprocess.run(["cp", "-a", "old/infra1.etcd", "d"], cwd=machine.cwd, check=True)
+    subprocess.run(["cp", how, "old/infra1.etcd", "d"], cwd=machine.cwd, check=True)
     if crashes:
-        os.kill(machine.pids()["infra1"], signal.SIGBUS)
+        os.kill(pid := machine.pids()["infra1"], signal.SIGBUS)
+        state = ["ps", "-o", "stat=,nlwp=", "-p", str(pid)]
+        wait_until(
+            lambda: re.match(rb"Z\S* +1$", subprocess.check_output(state)), WAIT_S, "it ends"
+        )
     machine.local.process.send_signal(signal.SIGCONT)
     assert "overwritten while in use" in machine.repair()
