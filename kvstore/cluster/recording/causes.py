@@ -27,7 +27,7 @@ from statistics import median_low
 from typing import Final
 
 from kvstore.cluster.recording.calls import WAITING, Call, Hit
-from kvstore.cluster.recording.records import NS_PER_S, Fault
+from kvstore.cluster.recording.records import NS_PER_S, Fault, Sample
 from kvstore.cluster.recording.run import APISERVER, Process, Reach, Recording
 
 SLOW_NS: Final = NS_PER_S // 10
@@ -65,6 +65,7 @@ class Causes:
         self._faults = sorted((f for f in recording.faults if f.effect), key=_start)
         self._reach = {fault.name: recording.reach[fault.name] for fault in self._faults}
         self._has_refusals = recording.has_refusals
+        self._samples = recording.samples
         self._by_name: dict[str, list[Fault]] = defaultdict(list)
         for fault in self._faults:
             for hit_name in {fault.name, *_PARTS.get(fault.name, fault.name).split("+")}:
@@ -79,7 +80,7 @@ class Causes:
         """Yield the faults that hit a process's calls, then the faults that its symptoms show."""
         calls = [call for call in process.calls if call.start <= until]
         yield from (self._of_hit(hit) for call in calls for hit in call.hits if hit.time <= until)
-        symptoms = _Symptoms(process, calls, has_refusals=self._has_refusals)
+        symptoms = _Symptoms(process, calls, self._samples, has_refusals=self._has_refusals)
         yield from (f for f in self._faults if symptoms.show(f, self._reach[f.name]))
 
     def _of_hit(self, hit: Hit) -> Fault | None:
@@ -127,7 +128,14 @@ class Causes:
 class _Symptoms:
     """The traces that faults leave in a process, apart from the hits that the proxy records."""
 
-    def __init__(self, process: Process, calls: Sequence[Call], *, has_refusals: bool) -> None:
+    def __init__(
+        self,
+        process: Process,
+        calls: Sequence[Call],
+        samples: Sequence[Sample],
+        *,
+        has_refusals: bool,
+    ) -> None:
         self._name = process.name
         self._members = {call.member for call in calls}
         self._first_call = calls[0].start if calls else math.inf
@@ -137,7 +145,7 @@ class _Symptoms:
         self._watches = Periods.of(call for call in calls if call.watches)
         self._crashes = Periods((end.time, end.time) for end in process.exits if end.failed)
         # If refused connections are recorded, they are failed calls, and need no inference.
-        self._outages = _Outages(() if has_refusals else calls)
+        self._outages = _Outages(() if has_refusals else calls, samples)
 
     def show(self, fault: Fault, reach: Reach) -> bool:
         """Return whether a fault affected the process."""
@@ -196,7 +204,8 @@ class Periods:
 class _Outages:
     """Infers failed connects, which record no call, from a client's failover or silence."""
 
-    def __init__(self, calls: Sequence[Call]) -> None:
+    def __init__(self, calls: Sequence[Call], samples: Sequence[Sample]) -> None:
+        self._samples = samples
         moves: dict[str, list[tuple[int, int]]] = defaultdict(list)
         for one, following in pairwise(calls):
             if one.member != following.member:
@@ -212,9 +221,22 @@ class _Outages:
         index = bisect_right(self._silences, (fault.end, fault.end))
         return any(each.overlaps(fault.start, fault.end) for each in moves) or any(
             start >= fault.start - AFTERMATH_NS
-            and fault.end - SLOW_NS <= end <= fault.end + _LATE_NS
+            and fault.end - SLOW_NS <= end <= self._down_until(fault) + _LATE_NS
             for start, end in self._silences[max(0, index - 1) : index]
         )
+
+    def _down_until(self, fault: Fault) -> int:
+        """Return when a target was last seen down before it came back. A start can take seconds."""
+        down_at = fault.end
+        for sample in self._samples[bisect_right(self._samples, fault.end, key=_time) :]:
+            if not any("error" in sample.members.get(name, ()) for name in fault.targets):
+                return down_at
+            down_at = sample.time
+        return fault.end
+
+
+def _time(sample: Sample) -> int:
+    return sample.time
 
 
 def _start(fault: Fault) -> int:

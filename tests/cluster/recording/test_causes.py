@@ -4,7 +4,7 @@ import pytest
 
 from kvstore.cluster.recording import causes
 from kvstore.cluster.recording.calls import Call, Hit
-from kvstore.cluster.recording.records import Fault
+from kvstore.cluster.recording.records import Fault, Sample
 from kvstore.cluster.recording.run import Process, Recording
 from kvstore.nemesis.catalogue import SIMULATED
 
@@ -14,8 +14,8 @@ LOST = Call(5 * S, 5 * S, "Put", hits=(Hit(5 * S, "lose-answer"),))
 REACH = {name: kind.reach for name, kind in SIMULATED.items()}
 
 
-def touching(fault, calls, until=10 * S):
-    recording = Recording(faults=[fault], reach=REACH)
+def touching(fault, calls, until=10 * S, samples=()):
+    recording = Recording(faults=[fault], reach=REACH, samples=samples)
     return causes.Causes(recording).touching([Process("copy 1", calls)], until)
 
 
@@ -69,3 +69,17 @@ def test_a_process_that_is_silent_for_just_the_time_of_a_fault_could_not_connect
     times = [n * S // 10 for n in (*range(39), resumes)]
     fault = Fault("kill", ["m0"], 4 * S, 6 * S, effect=1)
     assert touching(fault, [Call(at, at, "Put", member="m0") for at in times]) == [fault] * touched
+
+
+@pytest.mark.parametrize(
+    ("slow", "answers_at_s", "touched"),
+    [("m0", 10, True), ("m0", 7, False), ("m0", 99, False), ("m1", 10, False)],
+)
+def test_a_silence_may_last_as_long_as_the_killed_member_takes_to_start(
+    slow, answers_at_s, touched
+):
+    calls = [Call(n * S // 10, n * S // 10, "Put", member="m0") for n in (*range(39), 115)]
+    down = {"error": "UNAVAILABLE"}
+    samples = [Sample(at * S, {slow: down if at < answers_at_s else {}}) for at in range(4, 20)]
+    fault = Fault("kill", ["m0"], 4 * S, 6 * S, effect=1)
+    assert touching(fault, calls, 20 * S, samples) == [fault] * touched
