@@ -6,6 +6,7 @@ import json
 import queue
 import socket
 import threading
+import warnings
 from collections.abc import Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
@@ -25,6 +26,10 @@ CALL_S: Final = 10.0
 """Timeout of a call. It exceeds the server's own."""
 _PATHS: Final = {rpc.path: route for route, rpc in reversed(list(ROUTES.items()))}
 _WATCH: Final = "Watch/Watch"
+
+# protobuf reads standard base64 with the URL-safe decoder. Python 3.15 gives the right bytes, but
+# warns in the middle of a run's output.
+warnings.filterwarnings("ignore", ".* in URL-safe Base64", FutureWarning, json_format.__name__)
 
 
 class Route(NamedTuple):
