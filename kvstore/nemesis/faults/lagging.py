@@ -49,18 +49,21 @@ class _Mode(NamedTuple):
 
     Attributes:
         rpc, filler: the request that fills the log.
+        surplus: how many more entries to write than a log keeps. At rest there are none, so that
+            the snapshot's index lies among the uncommitted entries of a leader that was cut off.
         receipt_s: how long to wait for a snapshot. The leader may have the entries, and send none.
         install_s: the mean time from the first byte of a snapshot to the kill.
     """
 
     rpc: str
     filler: Message
+    surplus: int
     receipt_s: float
     install_s: float
 
 
-_UNDER_LOAD: Final = _Mode("KV/Put", rpc_pb2.PutRequest(key=b"chaos/flood"), 10.0, 0.03)
-_AT_REST: Final = _Mode("Maintenance/Alarm", NO_CHANGE, 3.0, 0.01)
+_UNDER_LOAD: Final = _Mode("KV/Put", rpc_pb2.PutRequest(key=b"chaos/flood"), BATCH, 10.0, 0.03)
+_AT_REST: Final = _Mode("Maintenance/Alarm", NO_CHANGE, 0, 3.0, 0.01)
 
 
 def _mode(scene: RealScene) -> _Mode:
@@ -121,7 +124,7 @@ class _Laggard:
     def outlast_the_log(self, at_least_s: float = 0.0) -> Script:
         """Write until the leader has compacted its log past the laggard's."""
         cluster = self._scene.cluster
-        self._write(kept_entries(cluster) + BATCH)
+        self._write(kept_entries(cluster) + _mode(self._scene).surplus)
         yield Wait(self._began + max(at_least_s, retention_s(cluster)) - time.monotonic())
         self._write(setting(cluster, "snapshot-count") + 1)  # until the leader's next snapshot
         yield Wait(COMMIT_S)  # only a commit compacts the log

@@ -10,7 +10,7 @@ from jepsen.episodes.outcomes import Violation
 from jepsen.episodes.survey import survey
 from jepsen.episodes.watches import Watches
 from kvstore.cluster.processes.launch import PROGRAM, NotInTime
-from kvstore.nemesis.faults import lagging
+from kvstore.nemesis.faults import lagging, links
 from tests.jepsen.episodes import planted
 from tests.jepsen.episodes.sessions import new_session
 
@@ -86,6 +86,17 @@ def test_a_lag_of_the_leader_finds_a_snapshot_that_does_not_replace_its_log(tmp_
     program = planted.program(planted.snapshot_matches_any_term)
     with pytest.raises(NotInTime, match="did not serve"):
         write_while_the_former_leader_lags(tmp_path, program)
+
+
+def test_the_snapshot_of_a_lag_lies_early_among_a_former_leaders_uncommitted_entries(tmp_path):
+    """On a busy machine, the leader takes only some of those entries before it steps down."""
+    with new_session(tmp_path, 3) as session:
+        victim = session.cluster.leader()
+        before = session.cluster.status(victim).raftIndex
+        with fault("lag-follower", session, victim):
+            pass
+        assert lagging.snapshots_received(session.cluster, victim)
+        assert session.cluster.status(victim).raftIndex - before < links.UNCOMMITTED / 3
 
 
 @pytest.mark.parametrize(
