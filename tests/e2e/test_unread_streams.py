@@ -177,6 +177,8 @@ def test_etcdctl_then_reports_the_compaction(member):
     member.use_up()
     relay = member.relay()
     arguments = ["watch", "--prefix", "k/", f"--rev={FIRST}", f"--dial-timeout={WAIT_S}s"]
+    # After 16 s of the stall, etcdctl's keepalive would close the only connection that is relayed.
+    arguments.append("--keepalive-time=1h")
     with EtcdctlStream(arguments, [relay.endpoint]) as etcdctl:
         assert relay.stalled.wait(WAIT_S)
         member.use_up()
