@@ -796,3 +796,20 @@ def test_a_unix_socket_that_nobody_listens_on_refuses(short_path: Path, left_beh
 
     asyncio.run(scenario())
     assert path.exists() == left_behind
+
+
+@pytest.mark.parametrize("iterations", range(6))
+def test_a_connection_that_arrives_as_the_transport_closes_is_closed_too(iterations) -> None:
+    async def scenario() -> None:
+        peer = Peer(1)
+        await peer.transport.listen([peer.url])
+        with socket.create_connection(("127.0.0.1", peer.port)) as late:
+            late.setblocking(False)
+            for _ in range(iterations):
+                await asyncio.sleep(0)
+            await peer.transport.close()
+            with suppress(ConnectionResetError):
+                async with asyncio.timeout(10):
+                    assert await asyncio.get_running_loop().sock_recv(late, 1) == b""
+
+    asyncio.run(scenario())
