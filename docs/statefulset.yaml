@@ -61,7 +61,7 @@ spec:
             matchLabels: {app: kvstore}
       containers:
         - name: kvstore
-          image: kvstore:0.12.0
+          image: kvstore:0.13.0
           env:
             - name: ETCD_NAME
               valueFrom:

@@ -15,7 +15,7 @@ STORAGE_VERSION: Final = "3.6.0"
 ETCDCTL_VERSION: Final = "3.5.30"
 """The release of etcdctl whose output the commands have. Scripts choose columns by it."""
 
-_OWN_VERSION: Final = "0.12.0.dev0"
+_OWN_VERSION: Final = "0.13.0.dev0"
 """As in pyproject.toml. Asking `importlib.metadata` would slow down every member's start."""
 
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64", "i686": "386"}

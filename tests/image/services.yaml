@@ -1,5 +1,5 @@
 # Services in the forms that public Compose files use for etcd's image. Only `image` is ours.
-x-image: &image kvstore:0.12.0
+x-image: &image kvstore:0.13.0
 
 services:
   # As in Milvus: flags with one dash, and a directory of the host, which Docker creates for root.
