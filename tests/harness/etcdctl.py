@@ -85,6 +85,10 @@ class EtcdctlStream:
             got.append(line)
         return got
 
+    def read_rest(self) -> list[str]:
+        """The remaining lines of an etcdctl that has ended."""
+        return list(iter(self._queue.get, None))
+
     def __enter__(self) -> EtcdctlStream:
         return self
 

@@ -10,7 +10,7 @@ from kvstore.api.rpcs import find_rpc
 from kvstore.server.auth.jwt_tokens import JwtTokens
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.services.callers import Callers
-from kvstore.server.services.watch import LOGIN_NEEDED
+from kvstore.server.services.watch_rights import LOGIN_NEEDED, PASSWORD_CHANGED
 from kvstore.testing.simulation.machines.rpc import OK
 from tests.harness.scenario_users import KEY, change, log_in
 
@@ -189,13 +189,28 @@ def test_only_the_watches_of_a_stream_that_lose_their_permission_end(guarded, to
     assert (values(watch), cancellations(watch)) == ([KEY, b"q/first"], {0: DENIED})
 
 
-@pytest.mark.parametrize("event", ["expiry", "password", "other role"])
+@pytest.mark.parametrize("event", ["expiry", "other role"])
 def test_a_watch_outlives_its_token(guarded, token, event):
     watch = Call(guarded, token, "Watch/Watch", create_request=QUEUE)
     EVENTS[event][0](guarded)
     change(guarded, "RoleGrantPermission", name="readers", perm={"key": b"more"})
     as_root(guarded, "KV/Put", key=b"q/first", value=b"new")
     assert (values(watch), cancellations(watch), watch.ends) == ([b"new"], {}, [])
+
+
+@pytest.mark.parametrize("is_signed", [False, True])
+def test_a_new_password_ends_the_watches_of_the_old_one(guarded, token, request, is_signed):
+    """WCH-52, AUT-14."""
+    if is_signed:
+        request.getfixturevalue("store")
+        token = log_in(guarded, "reader")
+    watch = Call(guarded, token, "Watch/Watch", create_request=QUEUE)
+    change(guarded, "UserChangePassword", name="reader", hashedPassword="new")
+    renewed = Call(guarded, log_in(guarded, "reader"), "Watch/Watch", create_request=QUEUE)
+    change(guarded, "RoleRevokePermission", role="readers", key=KEY)
+    as_root(guarded, "KV/Put", key=b"q/first", value=b"secret")
+    assert (values(watch), watch.ends) == ([], [PASSWORD_CHANGED])
+    assert (values(renewed), renewed.ends) == ([b"secret"], [])
 
 
 def test_calls_without_a_login_end_when_authentication_is_turned_on(guarded, token):
@@ -210,18 +225,20 @@ def test_calls_without_a_login_end_when_authentication_is_turned_on(guarded, tok
     assert (len(observer.responses), len(observer.ends)) == (1, 1)
 
 
-@pytest.mark.parametrize("is_revoked", [True, False])
-def test_a_snapshot_ends_a_watch_only_if_it_brings_a_revocation(guarded, token, is_revoked):
+@pytest.mark.parametrize("event", ["permission", "password", "other role"])
+def test_a_snapshot_ends_a_watch_only_if_it_brings_a_revocation(guarded, token, event):
     behind = guarded.followers[0]
     watch = Call(guarded, token, "Watch/Watch", node=behind, create_request=QUEUE)
     guarded.leave_behind(behind)
-    if is_revoked:
-        change(guarded, "RoleDelete", role="readers")
+    EVENTS[event][0](guarded)
     as_root(guarded, "KV/Put", key=b"q/first", value=b"new")
     for number in range(200):
         change(guarded, "RoleAdd", name=f"other {number}")
     guarded.simulation.network.heal()
     guarded.until(lambda: "snapshot installed" in guarded.simulation.checks.counts)
     guarded.run(3.0)
-    expected = ([], {0: DENIED}) if is_revoked else ([b"new"], {})
-    assert (values(watch), cancellations(watch)) == expected
+    assert (values(watch), cancellations(watch), watch.ends) == {
+        "permission": ([], {0: DENIED}, []),
+        "password": ([], {}, [PASSWORD_CHANGED]),
+        "other role": ([b"new"], {}, []),
+    }[event]

@@ -10,7 +10,7 @@ of permissions. The trade-off: a change of a permission builds the list again.
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 FROM_KEY: Final = b"\0"
@@ -39,8 +39,13 @@ class Ranges:
             bounds.append(end)
         self._bounds = bounds
 
-    def is_same(self, other: Ranges) -> bool:
-        return self._bounds == other._bounds
+    def first_gap(self, key: bytes) -> bytes | None:
+        """Return the lowest key from `key` on that is not in the set, or None if there is none."""
+        bounds = self._bounds
+        position = bisect_right(bounds, key)
+        if not position & 1:
+            return key
+        return bounds[position] if position < len(bounds) else None
 
     def covers(self, key: bytes, end: bytes = b"") -> bool:
         """Return whether all keys of a request are in the set.
@@ -55,3 +60,19 @@ class Ranges:
         if not position & 1:
             return False
         return not end or position == len(bounds) or (end != FROM_KEY and end <= bounds[position])
+
+
+def cover_together(sets: Sequence[Ranges], key: bytes, end: bytes | None) -> bool:
+    """Return whether each key of [key, end) is in one of the sets, without merging them.
+
+    An `end` of None means no upper bound.
+    """
+    while end is None or key < end:
+        start = key
+        for each in sets:
+            if (gap := each.first_gap(key)) is None:
+                return True
+            key = gap
+        if key == start:
+            return False
+    return True

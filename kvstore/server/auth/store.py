@@ -4,11 +4,12 @@ It changes only when a log entry is applied, so it is the same on all members. O
 out each kind of entry. It raises before it changes anything. Each change raises the auth revision
 (AUT-21), which outdates the tokens and in-flight requests that were checked earlier.
 
-All users and roles are kept in memory. There are rarely more than some hundred, and each request
-needs them.
+All users and roles are kept in memory, because each request needs them. A change visits only the
+users that it concerns.
 """
 
 from bisect import bisect_left, bisect_right
+from collections.abc import Iterable
 from dataclasses import replace
 from operator import attrgetter
 from typing import Final
@@ -46,13 +47,26 @@ class AuthStore:
         tokens: the tokens of this member. Not replicated.
     """
 
-    __slots__ = ("_backend", "_roles", "_users", "enabled", "permissions", "revision", "tokens")
+    __slots__ = (
+        "_backend",
+        "_holders",
+        "_restricted",
+        "_roles",
+        "_users",
+        "enabled",
+        "permissions",
+        "revision",
+        "tokens",
+    )
 
     def __init__(self, backend: Backend, tokens: Tokens | None = None) -> None:
         """Load the state from `backend`. Raises CorruptBackend."""
         self.tokens: Tokens = SimpleTokens() if tokens is None else tokens
         self._users: dict[str, User] = {}
         self._roles: dict[str, Role] = {}
+        self._holders: dict[str, set[str]] = {}
+        """The users that have each role."""
+        self._restricted: set[str] | None = None
         self.permissions = Permissions(self._users, self._roles)
         self.restore(backend)
 
@@ -66,6 +80,8 @@ class AuthStore:
         self.tokens.clear()
         self._users.clear()
         self._roles.clear()
+        self._holders.clear()
+        self._restricted = None
         self.permissions.forget()
         self.enabled = False
         self.revision = INITIAL_REVISION
@@ -83,11 +99,19 @@ class AuthStore:
         elif key.startswith(records.USERS):
             user = records.decode_user(value)
             _check_owner(key, records.USERS, user.name)
-            self._users[user.name] = user
+            self._remember(user)
         elif key.startswith(records.ROLES):
             role = records.decode_role(value)
             _check_owner(key, records.ROLES, role.name)
             self._roles[role.name] = role
+
+    def take_restricted(self) -> set[str] | None:
+        """Return the users who may have lost a permission or a password since the last call.
+
+        None means every caller: authentication was turned on or off, or the state was replaced.
+        """
+        restricted, self._restricted = self._restricted, set()
+        return restricted
 
     # Turning authentication on and off.
 
@@ -108,6 +132,7 @@ class AuthStore:
             raise EtcdError(errors.ROOT_ROLE_NOT_EXIST)
         self._backend.put(AUTH, records.ENABLED_KEY, b"\x01")
         self.enabled = True
+        self._restricted = None
 
     def auth_disable(self) -> None:
         """Turn authentication off, and revoke all tokens (AUT-03, AUT-14)."""
@@ -115,6 +140,7 @@ class AuthStore:
             return
         self._backend.put(AUTH, records.ENABLED_KEY, b"\x00")
         self.enabled = False
+        self._restricted = None
         self.tokens.clear()
         self._raise_revision()
 
@@ -172,8 +198,9 @@ class AuthStore:
             raise EtcdError(errors.INVALID_AUTH_MGMT)
         name = self._user(request.name).name
         self._backend.delete(AUTH, records.USERS + name.encode())
-        del self._users[name]
+        self._forget(name)
         self.tokens.forget_user(name)
+        self._restrict([name])
         self._raise_revision()
 
     def user_change_password(self, request: rpc_pb2.AuthUserChangePasswordRequest) -> None:
@@ -188,6 +215,7 @@ class AuthStore:
         password = b"" if user.no_password else request.hashedPassword.encode()
         self._put_user(replace(user, password=password))
         self.tokens.forget_user(user.name)
+        self._restrict([user.name])
         self._raise_revision()
 
     def user_grant_role(self, request: rpc_pb2.AuthUserGrantRoleRequest) -> None:
@@ -220,6 +248,7 @@ class AuthStore:
         if request.role not in user.roles:
             raise EtcdError(errors.ROLE_NOT_GRANTED)
         self._put_user(_without_role(user, request.role))
+        self._restrict([user.name])
         self._raise_revision()
 
     def user_get(self, name: str) -> tuple[str, ...]:
@@ -259,8 +288,11 @@ class AuthStore:
         name = self._role(request.role).name
         self._backend.delete(AUTH, records.ROLES + name.encode())
         del self._roles[name]
-        for user in [user for user in self._users.values() if name in user.roles]:
-            self._put_user(_without_role(user, name))
+        holders = sorted(self._holders_of(name))
+        self.permissions.forget_role(name, holders)
+        for holder in holders:
+            self._put_user(_without_role(self._users[holder], name))
+        self._restrict(holders)
         self._raise_revision()
 
     def role_grant_permission(self, request: rpc_pb2.AuthRoleGrantPermissionRequest) -> None:
@@ -287,6 +319,7 @@ class AuthStore:
             permissions[matches[0]] = new
             for i in reversed(matches[1:]):  # a snapshot of etcd may bring more than one
                 del permissions[i]
+            self._restrict(self._holders_of(role.name))
         else:
             permissions.insert(end, new)
         self._put_role(replace(role, permissions=tuple(permissions)))
@@ -302,6 +335,7 @@ class AuthStore:
         if len(kept) == len(role.permissions):
             raise EtcdError(errors.PERMISSION_NOT_GRANTED)
         self._put_role(replace(role, permissions=kept))
+        self._restrict(self._holders_of(role.name))
         self._raise_revision()
 
     def role_get(self, name: str) -> tuple[Permission, ...]:
@@ -324,18 +358,39 @@ class AuthStore:
             raise EtcdError(errors.ROLE_NOT_FOUND)
         return role
 
-    def _put_user(self, user: User) -> None:
+    def _holders_of(self, role: str) -> Iterable[str]:
+        return self._holders.get(role, ())
+
+    def _restrict(self, users: Iterable[str]) -> None:
+        if self._restricted is not None:
+            self._restricted.update(users)
+
+    def _remember(self, user: User) -> None:
         self._users[user.name] = user
+        for role in user.roles:
+            self._holders.setdefault(role, set()).add(user.name)
+
+    def _forget(self, name: str) -> None:
+        self.permissions.forget_user(name)
+        for role in set(self._users.pop(name).roles):
+            self._holders[role].remove(name)
+            if not self._holders[role]:
+                del self._holders[role]
+
+    def _put_user(self, user: User) -> None:
+        if user.name in self._users:
+            self._forget(user.name)
+        self._remember(user)
         self._backend.put(AUTH, records.USERS + user.name.encode(), records.encode_user(user))
 
     def _put_role(self, role: Role) -> None:
         self._roles[role.name] = role
+        self.permissions.forget_role(role.name, self._holders_of(role.name))
         self._backend.put(AUTH, records.ROLES + role.name.encode(), records.encode_role(role))
 
     def _raise_revision(self) -> None:
         self.revision += 1
         self._backend.put(AUTH, records.REVISION_KEY, self.revision.to_bytes(8, "big"))
-        self.permissions.forget()
 
 
 def _check_owner(key: bytes, prefix: bytes, name: str) -> None:

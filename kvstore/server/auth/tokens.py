@@ -91,7 +91,7 @@ def is_from_unapplied_entry(token: str, applied: int) -> bool:
 
 
 class SimpleTokens:
-    __slots__ = ("_limit", "_renewal_s", "_tokens", "_ttl_s")
+    __slots__ = ("_by_user", "_limit", "_renewal_s", "_tokens", "_ttl_s")
 
     signed: ClassVar[bool] = False
 
@@ -101,13 +101,15 @@ class SimpleTokens:
         self._limit = limit
         self._tokens: OrderedDict[str, tuple[Identity, float]] = OrderedDict()
         """Token -> (identity, time of its last renewal), least recently used first."""
+        self._by_user: dict[str, set[str]] = {}
 
     def issue(self, identity: Identity, letters: str, index: int, now: float) -> str:
         self._drop_expired(now)
         if len(self._tokens) >= self._limit:
-            self._tokens.popitem(last=False)
+            self._drop(next(iter(self._tokens)))
         token = f"{letters}.{index}"
         self._tokens[token] = identity, now
+        self._by_user.setdefault(identity.user, set()).add(token)
         return token
 
     def identify(self, token: str, revision: int, now: float) -> Identity:
@@ -127,11 +129,12 @@ class SimpleTokens:
 
     def forget_user(self, user: str) -> None:
         """Revoke the user's tokens (AUT-14)."""
-        for token in [token for token, (owner, _) in self._tokens.items() if owner.user == user]:
+        for token in self._by_user.pop(user, ()):
             del self._tokens[token]
 
     def clear(self) -> None:
         self._tokens.clear()
+        self._by_user.clear()
 
     def __len__(self) -> int:
         """Return the number of tokens, including some that have expired."""
@@ -142,4 +145,8 @@ class SimpleTokens:
             token, (_, renewed_at) = next(iter(self._tokens.items()))
             if now - renewed_at < self._ttl_s:
                 return
-            del self._tokens[token]
+            self._drop(token)
+
+    def _drop(self, token: str) -> None:
+        identity, _ = self._tokens.pop(token)
+        self._by_user[identity.user].remove(token)

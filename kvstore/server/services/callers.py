@@ -3,8 +3,8 @@
 A client presents a token from Authenticate, or a certificate whose common name is the user's
 (AUT-11, AUT-18). A call is checked when it arrives, and a read again after its read index: this
 member may not have applied a revocation before then. A token that merely expires between the two
-checks does not fail the call. A call that keeps reading is checked again at each change of users or
-roles, before the next entry is applied.
+checks does not fail the call. A call that keeps reading is checked again whenever its user may have
+lost a permission or the password, before the next entry is applied.
 
 The trade-off: a token that a lagging member does not know yet costs one read index, after which the
 member has applied all logins that have succeeded. etcd waits for the token's index, even if it is
@@ -13,7 +13,7 @@ made up.
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from kvstore.api.errors import AUTH_OLD_REVISION, PERMISSION_DENIED, Code, EtcdError, Status
@@ -21,9 +21,9 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import Users
 from kvstore.server.auth.checks import RULES, Access
 from kvstore.server.auth.permissions import Grants
-from kvstore.server.auth.ranges import Ranges
 from kvstore.server.auth.tokens import Identity, is_from_unapplied_entry
 from kvstore.server.client_port.calls import Call
+from kvstore.server.services.open_calls import OpenCalls
 
 WATCH_PATH: Final = "/etcdserverpb.Watch/Watch"
 
@@ -48,7 +48,7 @@ class Callers:
         self._users = users
         self._read_index = read_index
         self.applied_index = applied_index
-        self._rechecks: dict[Callable[[], None], None] = {}
+        self.open_calls = OpenCalls()
 
     @property
     def on(self) -> bool:
@@ -163,22 +163,24 @@ class Callers:
         self._users.authorizer.check(WATCH_PATH, request, identity)
         return identity.user if identity else ""
 
-    def readable_by(self, user: str) -> Ranges:
-        return self._users.store.permissions.of(user).read
-
-    @contextlib.contextmanager
-    def rechecking(self, recheck: Callable[[], None]) -> Iterator[None]:
-        """Call `recheck` at each change of users or roles. It must neither raise nor wait."""
-        self._rechecks[recheck] = None
+    def user_of(self, call: Call) -> str:
+        """Return the user that a call's credentials name now, or "" if they name none."""
         try:
-            yield
-        finally:
-            del self._rechecks[recheck]
+            identity = self.identify(call)
+        except EtcdError:
+            return ""
+        return identity.user if identity else ""
+
+    def may_read(self, user: str, key: bytes, end: bytes | None) -> bool:
+        return self._users.store.permissions.may_read(user, key, end)
+
+    def password_of(self, user: str) -> bytes | None:
+        """Return the hash of a user's password, or None if there is no such user."""
+        return self._users.store.stored_hash(user)
 
     def users_changed(self) -> None:
         """Check the open calls again, after an entry or a snapshot has changed users or roles."""
-        for recheck in list(self._rechecks):
-            recheck()
+        self.open_calls.recheck(self._users.store.take_restricted())
 
     def check_keys(self, call: Call, keys: Sequence[bytes]) -> None:
         """Check that the caller may read the keys in a response from another member.
@@ -215,18 +217,16 @@ class Callers:
         That check fails once the user has lost the permission or the password. Unlike in etcd, the
         token may expire meanwhile, or be outdated by a change of other users.
         """
-        store = self._users.store
         read = rpc_pb2.RangeRequest(key=key, range_end=end)
         self.check_again(call, read)
         caller = self.identify(call) if self.on else None
-        hashed = caller and store.stored_hash(caller.user)
+        hashed = caller and self.password_of(caller.user)
 
         def check_after_wait() -> None:
-            if caller and store.stored_hash(caller.user) == hashed:
-                current = Identity(caller.user, store.revision)
-                self._users.authorizer.check(_PATHS[rpc_pb2.RangeRequest], read, current)
-            else:
+            if not caller or self.password_of(caller.user) != hashed:
                 self.check_again(call, read)
+            elif self.on and not self.may_read(caller.user, key, end):
+                raise EtcdError(PERMISSION_DENIED)
 
         return check_after_wait
 

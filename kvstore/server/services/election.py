@@ -132,11 +132,11 @@ class ElectionService:
         A slow client misses what was compacted before it could be sent; it gets nothing twice.
         The call fails as soon as its user loses the permission or the password.
         """
-        core = self._core
+        callers = self._core.callers
         request = await single_request(requests)
-        await core.read_index_with_retry()
+        await self._core.read_index_with_retry()
         with errors_as_unknown():
-            check = core.callers.check_before_wait(call, *interval_of(request.name))
+            check = callers.check_before_wait(call, *interval_of(request.name))
 
         def recheck() -> None:
             try:
@@ -144,9 +144,15 @@ class ElectionService:
                     check()
             except EtcdError as error:
                 call.end(error.status)
+            else:
+                if user := callers.user_of(call):  # a token may be valid only from now on
+                    callers.open_calls.file(recheck, user)
 
-        with core.callers.rechecking(recheck):
+        callers.open_calls.file(recheck, callers.user_of(call))
+        try:
             await self._send_leaders(call, request.name, send)
+        finally:
+            callers.open_calls.discard(recheck)
 
     async def _send_leaders(self, call: Call, name: bytes, send: Send) -> None:
         core = self._core

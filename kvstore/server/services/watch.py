@@ -11,23 +11,17 @@ from collections import deque
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from kvstore.api.errors import PERMISSION_DENIED, Code, EtcdError, Status
+from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import WatchRequest
-from kvstore.server.auth.ranges import FROM_KEY, Ranges
 from kvstore.server.client_port.calls import Call
 from kvstore.server.client_port.requests import Requests
 from kvstore.server.scheduling.scheduler import Wakeup, Work
-from kvstore.server.services.callers import Callers
 from kvstore.server.services.core import Core
+from kvstore.server.services.watch_rights import StreamRights, refusal
 from kvstore.server.watch.stream import WatchStream
 
 COPIED_BYTES: Final = 1024
 """Bytes of responses that are copied for a stream even if its client does not take them at once."""
-
-LOGIN_NEEDED: Final = Status(
-    Code.UNAVAILABLE, "watch stream: authentication has been enabled; log in and watch again"
-)
-"""A stream cannot log in. After this code, clients open a new stream, which can."""
 
 Send = Callable[[list[bytes]], Awaitable[None]]
 
@@ -48,15 +42,15 @@ class WatchService:
         stream.guards_resumption = call.metadata("content-type") is not None
         rights = StreamRights(self._core.callers, call, stream)
         try:
-            with self._core.callers.rechecking(rights.recheck):
-                async for request in requests:
-                    await self._serve(request, stream, rights)
-                    while stream.crowded:
-                        # Responses to requests are queued without limit, so stop reading from a
-                        # client that does not read them.
-                        await sender.taken()
-                await self._core.loop.create_future()
+            async for request in requests:
+                await self._serve(request, stream, rights)
+                while stream.crowded:
+                    # Responses to requests are queued without limit, so stop reading from a
+                    # client that does not read them.
+                    await sender.taken()
+            await self._core.loop.create_future()
         finally:
+            rights.close()
             sender.close()
 
     async def _serve(
@@ -102,51 +96,6 @@ class WatchService:
         if self._pending:
             self._pending.popleft().send()
         return bool(self._pending)
-
-
-def refusal(error: EtcdError) -> str:
-    """Return the cancel reason of a refused watch, formatted like a Go gRPC error, as in etcd."""
-    code = "".join(word.capitalize() for word in error.code.name.split("_"))
-    return f"rpc error: code = {code} desc = {error.message}"
-
-
-class StreamRights:
-    """Ends the watches of one stream when its user may no longer read them (WCH-52).
-
-    It remembers the user, so what becomes of the token does not matter.
-    """
-
-    def __init__(self, callers: Callers, call: Call, stream: WatchStream) -> None:
-        self._callers = callers
-        self._call = call
-        self._stream = stream
-        self._user = ""
-        self._readable: Ranges | None = None
-        """The ranges that covered all watches at the last `recheck`."""
-
-    async def check(self, request: WatchRequest) -> None:
-        """Authorize a new watch. Raises EtcdError; see `Callers.check_watch`."""
-        self._user = await self._callers.check_watch(self._call, request)
-
-    def recheck(self) -> None:
-        call = self._call
-        if not self._callers.on:  # turning authentication off has ended every login
-            self._user = ""
-            self._readable = None
-        elif user := self._user or (call.credentials is None and call.common_name):
-            self._keep_only(self._callers.readable_by(user))
-        elif self._stream.watchers:
-            self._stream.close()
-            call.end(LOGIN_NEEDED)
-
-    def _keep_only(self, readable: Ranges) -> None:
-        if self._readable is not None and readable.is_same(self._readable):
-            return  # most changes concern other users, and a stream may have many watches
-        self._readable = readable
-        reason = refusal(EtcdError(PERMISSION_DENIED))
-        for watcher in list(self._stream.watchers.values()):
-            if not readable.covers(watcher.key, watcher.end or FROM_KEY):
-                self._stream.revoke(watcher, reason)
 
 
 class StreamSender:

@@ -5,7 +5,7 @@ from itertools import combinations_with_replacement, product
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from kvstore.server.auth.ranges import FROM_KEY, Ranges
+from kvstore.server.auth.ranges import FROM_KEY, Ranges, cover_together
 
 KEYS = [bytes(pair) for pair in ((a, b) for a in b"abcd" for b in b"\0ax")] + [b"a", b"b", b"d"]
 """All keys that exist in the model, some of them neighbours: nothing lies between b"a" and
@@ -50,6 +50,17 @@ def test_an_interval_is_covered_if_permissions_lead_through_it_without_a_gap(
     """AUT-23."""
     assume(end == FROM_KEY or start < end)
     assert Ranges(granted).covers(start, end) == covered_step_by_step(granted, start, end)
+
+
+@given(
+    st.lists(st.lists(intervals, max_size=4), max_size=4), key, st.one_of(key, st.just(FROM_KEY))
+)
+def test_roles_cover_together_what_their_merged_permissions_cover(roles, start, end):
+    """AUT-23."""
+    assume(end == FROM_KEY or start < end)
+    merged = Ranges(each for role in roles for each in role)
+    together = cover_together(list(map(Ranges, roles)), start, None if end == FROM_KEY else end)
+    assert together == merged.covers(start, end)
 
 
 def test_a_permission_for_one_key_covers_it_and_not_the_next():
