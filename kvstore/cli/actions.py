@@ -21,8 +21,8 @@ from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
 from kvstore.cli.waiting import Waiting
 from kvstore.client import Client, ClientError, InvalidSetting, parse_endpoints
-from kvstore.client.channels import uses_tls
-from kvstore.client.endpoints import split_endpoints
+from kvstore.client.channels import may_get_password
+from kvstore.client.endpoints import parse_endpoint, split_endpoints
 from kvstore.client.settings import Settings
 from kvstore.pb import rpc_pb2
 from kvstore.system.console import drop_unwritten, is_closed_pipe
@@ -101,7 +101,7 @@ class Invocation(contextlib.ExitStack):
         if not all_members:
             parse_endpoints(self.options.endpoints)  # raises if an endpoint is malformed
             return list(split_endpoints(self.options.endpoints))
-        urls = [url for member in self.members for url in member.clientURLs if self.may_ask(url)]
+        urls = [url for member in self.members for url in self._urls_of(member)]
         for url in urls:
             check_transport(self.options, url)
         return urls
@@ -111,10 +111,26 @@ class Invocation(contextlib.ExitStack):
         return self.client.members()
 
     def may_ask(self, url: str) -> bool:
-        """Return False if an advertised URL would take a password that was meant for TLS."""
+        """Return whether the login, if there is one, may go to an advertised URL."""
         given = self.settings
-        has_tls = any(uses_tls(each, given.tls) for each in parse_endpoints(given.endpoints))
-        return not (given.user and has_tls and url.startswith("http://"))
+        return not given.user or may_get_password(
+            parse_endpoint(url), parse_endpoints(given.endpoints), given.tls
+        )
+
+    def _urls_of(self, member: rpc_pb2.Member) -> list[str]:
+        """Return a member's URLs that may be asked, or else a given endpoint that leads to it."""
+        urls = list(filter(self.may_ask, member.clientURLs))
+        if not urls and member.clientURLs and member.ID in self._given_by_member:
+            return [self._given_by_member[member.ID]]
+        return urls
+
+    @cached_property
+    def _given_by_member(self) -> dict[int, str]:
+        given = {}
+        for endpoint in self.endpoints(all_members=False):
+            with contextlib.suppress(ClientError):
+                given[self.client_of(endpoint).status().header.member_id] = endpoint
+        return given
 
     def show(
         self,

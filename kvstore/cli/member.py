@@ -111,7 +111,10 @@ def _move_leader(call: Invocation) -> None:
                 response = client.move_leader(target)
                 call.show(f"Leadership transferred from {status.leader:x} to {target:x}", response)
                 return
-    raise BadArguments("no member that answers is the leader")
+    urls = (url for member in call.members for url in member.clientURLs)
+    unasked = ", ".join(url for url in urls if not call.may_ask(url))
+    advice = f"; without TLS, add the leader's URL to --endpoints ({unasked})" if unasked else ""
+    raise BadArguments(f"no member that answers is the leader{advice}")
 
 
 _PEER_URLS: Final = option(

@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Mapping
 
 from kvstore.cli.actions import Invocation
+from kvstore.client import parse_endpoints
+from kvstore.client.channels import uses_tls
 
 
 def not_asked(call: Invocation, responders: Mapping[str, int | None]) -> Iterator[tuple[str, str]]:
@@ -20,7 +22,17 @@ def not_asked(call: Invocation, responders: Mapping[str, int | None]) -> Iterato
         if asked:
             why = f"another member answers at {asked[0]}: correct its --advertise-client-urls"
         elif member.clientURLs:
-            why = f"the password would travel without TLS to {member.clientURLs[0]!r}"
+            why = (
+                f"the password would travel without TLS to {member.clientURLs[0]!r}:"
+                f" {_advice(call)}"
+            )
         else:
             why = "it has not started yet"
         yield f"member {member.ID:x}", f"not asked, because {why}"
+
+
+def _advice(call: Invocation) -> str:
+    given = call.settings
+    if any(uses_tls(each, given.tls) for each in parse_endpoints(given.endpoints)):
+        return "let the member advertise an https URL"
+    return "add that URL to --endpoints, or another that leads to the member"

@@ -96,7 +96,10 @@ def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
         parts.append(f"{text}\n{textwrap.indent(problem.command, '    ')}")
     lacks_endpoints = any("ETCDCTL_ENDPOINTS=" not in problem.command for problem in state.problems)
     if lacks_endpoints or (state.problems and (settings.tls or settings.user)):
-        parts.append(f"These commands need:\n    {exports(settings, endpoints)}")
+        # With --cluster, they must log in at every member.
+        withheld = [member.endpoint for member in state.members if member.login_withheld]
+        needed = exports(settings, ",".join([endpoints, *withheld]))
+        parts.append(f"These commands need:\n    {needed}")
     return "\n\n".join(filter(None, parts))
 
 

@@ -5,7 +5,7 @@ of their own, synchronous or asyncio.
 """
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -83,3 +83,13 @@ def dial(api: Any, target: str, credentials: Any, options: Options) -> Any:
 
 def uses_tls(endpoint: Endpoint, tls: Tls | None) -> bool:
     return bool(endpoint.secure or (tls and endpoint.secure is None))
+
+
+def may_get_password(advertised: Endpoint, given: Iterable[Endpoint], tls: Tls | None) -> bool:
+    """Return whether to log in at a member's advertised address.
+
+    Without TLS, any program may listen there, and the way may lead past the user's tunnel.
+    """
+    return uses_tls(advertised, tls) or any(
+        each.target == advertised.target and not uses_tls(each, tls) for each in given
+    )

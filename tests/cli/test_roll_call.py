@@ -41,10 +41,10 @@ def test_a_member_that_has_not_started_is_missed(tmp_path):
 def test_a_member_that_a_password_must_not_reach_is_missed(tmp_path):
     plain = unused_url()
     flags = [f"--advertise-client-urls={plain}"]
-    with Cluster(1, tmp_path, flags=flags, links=False, tls=True, users={}) as cluster:
+    with Cluster(2, tmp_path, flags=flags, links=False, tls=True, users={}) as cluster:
         cluster.start()
         login = f"--cacert={cluster.tls.cacert} --user=root:{cluster.root_password}"
         for command in COMMANDS:
             done = kvstore(cluster, f"{command} --cluster {login}")
             assert done.returncode == 1
-            assert f"would travel without TLS to {plain!r}" in done.stderr
+            assert done.stderr.count(f"would travel without TLS to {plain!r}") == 1

@@ -6,7 +6,7 @@ from time import monotonic
 from typing import Final
 
 from kvstore.client import Endpoint, parse_endpoints
-from kvstore.client.channels import uses_tls
+from kvstore.client.channels import may_get_password, uses_tls
 from kvstore.client.credentials import TlsFiles
 from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.comparison import Replica, compare
@@ -36,7 +36,7 @@ class ClusterMonitor:
         """Raises InvalidSetting or OSError, as a client does."""
         self._settings = settings
         self._timeout_s = settings.dial_timeout_s or settings.timeout_s
-        endpoints = parse_endpoints(settings.endpoints)
+        self._endpoints = endpoints = parse_endpoints(settings.endpoints)
         if settings.tls and any(uses_tls(each, settings.tls) for each in endpoints):
             TlsFiles(settings.tls).credentials()  # or the members would be blamed for the files
         self._given = [self._monitor(each) for each in endpoints]
@@ -81,11 +81,14 @@ class ClusterMonitor:
         replicas = [
             Replica(each, monitors[each.endpoint]) for each in self._responses().comparable()
         ]
-        serving = [m.state for m in monitors.values() if m.state and m.state.serves]
+        states = [m.state for m in monitors.values() if m.state]
+        serving = [state for state in states if state.serves and not state.login_withheld]
         if serving and all(state.login_error for state in serving):
             # Each call would try a slow login again.
             reason = "the login failed" if self._settings.user else "it takes a login (--user)"
             comparison = Comparison(reason=reason)
+        elif len(replicas) < 2 and any(state.login_withheld for state in states):
+            comparison = Comparison(reason="it takes a login at two members")
         else:
             comparison = await compare(replicas)
         agreed = comparison.members and not comparison.groups
@@ -112,7 +115,8 @@ class ClusterMonitor:
         return self._responses().combined(self._comparison)
 
     def _monitor(self, endpoint: Endpoint) -> MemberMonitor:
-        return MemberMonitor(endpoint, self._settings, self._timeout_s)
+        may_log_in = may_get_password(endpoint, self._endpoints, self._settings.tls)
+        return MemberMonitor(endpoint, self._settings, self._timeout_s, may_log_in=may_log_in)
 
     def _responses(self) -> PollResponses:
         given, discovered = (

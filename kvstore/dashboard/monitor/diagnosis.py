@@ -77,7 +77,17 @@ def _count_phrase(count: int, state: ClusterState, verb: str) -> str:
 
 
 def comparison_of(state: ClusterState) -> str:
-    """Return in one sentence which data was compared."""
+    """Return which data was compared, and which members were left out for lack of a login."""
+    withheld = [member.endpoint for member in state.members if member.login_withheld]
+    if not withheld:
+        return _compared(state)
+    return (
+        f"{_compared(state)} Without TLS, the password goes only to the given endpoints:"
+        f" add {','.join(withheld)} to --endpoints to log in there."
+    )
+
+
+def _compared(state: ClusterState) -> str:
     check = state.comparison
     if check.method == "none":
         return f"Data was not compared: {check.reason}."

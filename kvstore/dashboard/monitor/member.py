@@ -8,6 +8,7 @@ and it needs no login for that: a member checks the user after the leader has co
 import asyncio
 import contextlib
 import re
+from dataclasses import replace
 from functools import partial
 from time import monotonic
 from typing import Any, Final
@@ -56,7 +57,12 @@ class MemberMonitor:
         members_are_fresh: whether `members` is from the same poll as `state`.
     """
 
-    def __init__(self, endpoint: Endpoint, settings: Settings, timeout_s: float) -> None:
+    def __init__(
+        self, endpoint: Endpoint, settings: Settings, timeout_s: float, *, may_log_in: bool
+    ) -> None:
+        self._withholds_login = bool(settings.user) and not may_log_in
+        if self._withholds_login:
+            settings = replace(settings, user="", password="")
         self.url = url_of(endpoint, tls=settings.tls is not None)
         connect = partial(
             AsyncClient,
@@ -154,6 +160,9 @@ class MemberMonitor:
             _take_status(state, status)
         elif state.serves and not (state.alarms_known or state.login_error or state.learner):
             await self._list_alarms(state)
+        if self._withholds_login and state.login_error:
+            state.login_error = ""
+            state.login_withheld = True
         if self.state is not None and not state.id:
             state.id = self.state.id
             state.cluster_id = self.state.cluster_id

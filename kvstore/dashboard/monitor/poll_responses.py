@@ -97,7 +97,7 @@ class PollResponses:
         leaders = [member for member in own if member.claims_to_lead and member.serves]
         if leader := max(leaders, key=lambda member: member.term, default=None):
             state.leader = leader.id
-            state.term = leader.term
+            state.term = leader.term or state.term  # without a login, its term is unknown
             for member in own:
                 forked = (member.id, FORK) in leader.refused_peers  # its log is not comparable
                 if (

@@ -72,6 +72,8 @@ class MemberState:
     """Whether the member has reported its alarms, even if there are none."""
     log_stalled: bool = False
     """Whether a write of its log hangs. It may serve reads all the same."""
+    login_withheld: bool = False
+    """Whether it needs a login, but got none because its address has no TLS and was not given."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +113,7 @@ class Comparison:
     reason: str = ""
     """Why nothing was compared."""
     text: str = ""
-    """The comparison's result in one sentence."""
+    """The comparison's result in words."""
 
 
 @dataclass(slots=True)
