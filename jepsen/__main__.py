@@ -8,6 +8,7 @@ from typing import NoReturn
 
 from kvstore.cli import signals
 from kvstore.cli.main import asks_for_help, collect_rarely
+from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import WINDOWS, inherited, needs_posix
 from kvstore.system.console import prepare_streams
 from kvstore.text.spelling import did_you_mean, meant
@@ -71,6 +72,7 @@ def run(command: Callable[[], int]) -> NoReturn:
             sys.stderr.write("\ninterrupted\n")
             return 128 + signal.SIGINT
 
+    hide_passwords()
     collect_rarely()
     prepare_streams()
     sys.exit(signals.run_command(until_interrupted, cleanup_s=None))  # unmounting can be slow

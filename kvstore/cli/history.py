@@ -13,6 +13,7 @@ from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
 from kvstore.cli.history_output import Change, History, as_json, text_lines
 from kvstore.cli.key_output import SHOW_SECRETS
+from kvstore.cli.terminal import unguarded
 from kvstore.client import Client, Compacted
 from kvstore.system.console import encode_word
 
@@ -39,8 +40,9 @@ def _print_history(call: Invocation) -> None:
         lines = text_lines(
             history, options.limit, colour=options.colour, secrets=options.show_secrets
         )
-    sys.stdout.writelines(f"{line}\n" for line in lines)
-    sys.stdout.flush()
+    out = unguarded(sys.stdout)  # the lines have colours, and their stored text is escaped
+    out.writelines(f"{line}\n" for line in lines)
+    out.flush()
 
 
 def read(client: Client, key: bytes, timeout_s: float = REPLAY_S) -> History:

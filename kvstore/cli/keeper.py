@@ -21,6 +21,7 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from kvstore.cli import child
+from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import WINDOWS, libc, process_table
 from kvstore.system.clock import uptime
 from kvstore.system.stop_signals import EXIT_BY_SIGNAL, SIGNALS
@@ -197,4 +198,5 @@ def _keep(command: Sequence[str], grace_s: float) -> int:
 
 
 if __name__ == "__main__":
+    hide_passwords()
     sys.exit(_keep(sys.argv[2:], float(sys.argv[1])))

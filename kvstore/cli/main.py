@@ -9,11 +9,12 @@ import gc
 import os
 import sys
 from collections.abc import Mapping, Sequence
+from contextlib import nullcontext
 from functools import partial
 from typing import Final
 
 from kvstore.api.version import VERSION, tool_version_lines, version_lines
-from kvstore.cli import signals
+from kvstore.cli import signals, terminal
 from kvstore.cli.commands import (
     COMMANDS,
     IN_ETCDCTL,
@@ -25,6 +26,7 @@ from kvstore.cli.commands import (
     runs_as_etcdctl,
     usage,
 )
+from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import WINDOWS, needs_posix
 from kvstore.system.console import print_text
 from kvstore.text.connection_flags import unknown_variables
@@ -103,6 +105,13 @@ def _run(name: str, words: list[str], environment: Mapping[str, str]) -> int:
         sys.stderr.write(f"Warning: ETCDCTL_API={api} is ignored: this is version 3\n")
     if command.connects:
         sys.stderr.writelines(f"Warning: {text}\n" for text in unknown_variables(environment))
+    # These two write members' logs, which are escaped already, from several threads.
+    with nullcontext() if name in ("server", "local") else terminal.guarding():
+        return _run_module(name, words, environment)
+
+
+def _run_module(name: str, words: list[str], environment: Mapping[str, str]) -> int:
+    command = COMMANDS[name]
     module = command.load()
     if not hasattr(module, "ACTIONS"):
         return int(module.main(words, environment) if command.connects else module.main(words))
@@ -140,10 +149,9 @@ def main(
         return _dispatch(_command_first(words), environment, as_program=False)
     run = partial(_dispatch, environment=environment, as_program=True)
     if program_name() == "etcd":
-        from kvstore.system.process_name import rename_process
-
-        rename_process("etcd")  # launchers find their server with pidof or pgrep -f ^etcd
+        hide_passwords(name="etcd")  # launchers find their server with pidof or pgrep -f ^etcd
         return run(["server", *words])
+    hide_passwords()
     if runs_as_etcdctl():
         from kvstore.cli import etcdctl
 

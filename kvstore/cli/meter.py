@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import TYPE_CHECKING, Final, NoReturn, TextIO
 
+from kvstore.cli.terminal import unguarded
 from kvstore.server.snapshot.progress import Progress, unreported
 
 if TYPE_CHECKING:
@@ -31,7 +32,7 @@ def progress_bar(stream: TextIO, step: str, total: int, unit: str = "") -> tqdm[
         total=total,
         unit=f" {unit}" if unit else "B",
         unit_scale=not unit,
-        file=stream,
+        file=unguarded(stream),
         disable=None,
         leave=False,
         dynamic_ncols=True,

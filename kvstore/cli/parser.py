@@ -7,10 +7,12 @@ from the arguments, not from argparse's messages, which differ between Python ve
 import argparse
 import sys
 from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import redirect_stderr, redirect_stdout
 from itertools import takewhile
 from types import MappingProxyType
 from typing import Any, NoReturn
 
+from kvstore.cli.terminal import unguarded
 from kvstore.system.console import print_text
 from kvstore.text.spelling import did_you_mean, meant
 
@@ -30,7 +32,8 @@ class Parser(argparse.ArgumentParser):
 
     def print_help(self, file: Any = None) -> None:
         if file is None:
-            print_text(self.format_help())
+            with redirect_stdout(unguarded(sys.stdout)):  # help has colours
+                print_text(self.format_help())
         else:
             super().print_help(file)
 
@@ -40,7 +43,8 @@ class Parser(argparse.ArgumentParser):
         Any error may have a misspelt flag as its cause: a required flag seems to be missing, or
         the flag's value is taken for a subcommand.
         """
-        super().error(message + did_you_mean(*self._suggested_flags(self._words)))
+        with redirect_stderr(unguarded(sys.stderr)):
+            super().error(message + did_you_mean(*self._suggested_flags(self._words)))
 
     def _check_value(self, action: argparse.Action, value: Any) -> None:
         try:

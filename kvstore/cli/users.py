@@ -10,6 +10,7 @@ from kvstore.cli.passwords import ask_password, read_line
 from kvstore.client import Client, prefix_end
 from kvstore.client.users import Access
 from kvstore.pb.auth_pb2 import Permission
+from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system.console import decode_word, encode_word
 
 
@@ -42,6 +43,7 @@ def _add_user(call: Invocation) -> None:
     if call.options.no_password:
         password = None
     elif not password and ":" in name:
+        hide_passwords(name)
         name, _, password = name.partition(":")
         if not name:
             raise BadArguments("empty user name is not allowed")

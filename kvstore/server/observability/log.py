@@ -16,6 +16,7 @@ import faulthandler
 import json
 import logging
 import os
+import re
 import stat
 import sys
 from datetime import UTC, datetime
@@ -49,6 +50,8 @@ _RECORD_FIELDS: Final = frozenset(
     | {"message", "asctime", "taskName"}
 )
 """Fields that the standard library keeps in a record; all others came with ``extra``."""
+_CONTROL: Final = re.compile(r"[\x00-\x08\x0b-\x1f\x7f-\x9f\udc80-\udc9f]")
+"""What a key or a name could control a terminal with. JSON escapes only the first 32."""
 
 
 def _timestamp(record: logging.LogRecord) -> str:
@@ -70,7 +73,11 @@ def _fields(record: logging.LogRecord, formatter: logging.Formatter) -> dict[str
 
 
 def _to_json(value: object) -> str:
-    return json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=str)
+    return _escaped(json.dumps(value, ensure_ascii=False, separators=(",", ":"), default=str))
+
+
+def _escaped(text: str) -> str:
+    return _CONTROL.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
 class JsonFormatter(logging.Formatter):
@@ -94,7 +101,7 @@ class ConsoleFormatter(logging.Formatter):
             _timestamp(record),
             _NAMES.get(record.levelno, "info"),
             _caller(record),
-            record.getMessage(),
+            _escaped(record.getMessage()),
         ]
         if fields := _fields(record, self):
             parts.append(_to_json(fields))

@@ -16,6 +16,7 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
+from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import libc, process_table
 
 GRACE_S: Final = 5.0
@@ -101,4 +102,5 @@ def main(command: Sequence[str]) -> None:
 
 
 if __name__ == "__main__":
+    hide_passwords()
     main(sys.argv[1:])
