@@ -115,8 +115,10 @@ class Watches:
         self._unconfirmed: WatchCreateRequest | None = None
         """The create request that awaits its answer."""
         self._is_logged_in = bool(caller) and session.state.auth.enabled
+        self._user = session.state.auth.users.get(caller)
+        """The model replaces this object when the user gets a new password."""
         self._has_needed_login = False
-        """Whether authentication has been on without a login, for which the stream may end."""
+        """Whether authentication has been on without a valid login, so the stream may end."""
         if is_kvstore(session.cluster.program):  # etcd checks only new watches
             session.on_auth_call.append(self._note_rights)
 
@@ -158,12 +160,17 @@ class Watches:
             self._is_logged_in = False
         elif not self._is_logged_in:
             self._has_needed_login = True
+        is_logged_out = self._is_logged_in and self._has_lost_password()
+        self._has_needed_login |= is_logged_out
         for watch in self._watches.values():
-            if self._is_allowed(watch.request) is not False:
+            if not is_logged_out and self._is_allowed(watch.request) is not False:
                 watch.denied_from = None
             elif watch.denied_from is None:
                 watch.has_lost_right = True
                 watch.denied_from = len(state.store.events)
+
+    def _has_lost_password(self) -> bool:
+        return self._session.state.auth.users.get(self._caller) is not self._user
 
     def _incomplete_watches(self) -> list[_Watch]:
         return [watch for watch in self._watches.values() if watch.is_incomplete]
@@ -358,6 +365,8 @@ class Watches:
         compact_revision = self._session.state.store.compact_revision
         is_overtaken = watch.first_revision < response.compact_revision <= compact_revision
         is_denied = response.cancel_reason.endswith(errors.PERMISSION_DENIED.message)
+        if self._has_lost_password():
+            is_denied |= response.cancel_reason.endswith(errors.INVALID_AUTH_TOKEN.message)
         is_revoked = is_denied and (watch.has_lost_right or self._has_needed_login)
         if not (is_overtaken or is_revoked or watch.is_cancelling or self._has_lost_member()):
             why = response.cancel_reason or f"compact revision {response.compact_revision}"

@@ -28,6 +28,9 @@ class Leases(Protocol):
     def keys(self, lease_id: int) -> list[bytes]:
         """Return the keys attached to an existing lease."""
 
+    def all_keys(self, lease_id: int, test: Callable[[bytes], bool]) -> bool:
+        """Return whether all keys of an existing lease pass a test. Repeating it is cheap."""
+
     def ids(self) -> list[int]:
         """Return the ids of all leases."""
 
@@ -128,7 +131,7 @@ def may_attach(grants: Grants, lease_id: int, leases: Leases) -> bool:
     """Require WRITE on all keys of the lease, if there is one (AUT-26)."""
     if grants.root or not lease_id or not leases.exists(lease_id):
         return True
-    return all(map(grants.write.covers, leases.keys(lease_id)))
+    return leases.all_keys(lease_id, grants.write.covers)
 
 
 def may_change_lease(

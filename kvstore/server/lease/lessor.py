@@ -14,7 +14,7 @@ Times: `now` is monotonic seconds and must not go backwards between calls; TTLs 
 
 import heapq
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -86,6 +86,8 @@ class Lease:
     """Index of the entry that granted it. Tells apart leases with the same id (`encoding`)."""
     extended: bool = False
     """Whether `Lessor.extend` has moved its expiry since the last renewal."""
+    passed: Callable[[bytes], bool] | None = None
+    """A test that all its keys are known to pass; see `Lessor.all_keys`."""
 
     @property
     def revoking(self) -> bool:
@@ -285,6 +287,8 @@ class Lessor:
         """
         lease = self._get(lease_id)
         self.detach(key)
+        if lease.passed is not None and not lease.passed(key):
+            lease.passed = None
         lease.keys.add(key)
         self._lease_of[key] = lease_id
 
@@ -320,6 +324,20 @@ class Lessor:
     def keys(self, lease_id: int) -> list[bytes]:
         """Return the attached keys in any order (LSE-16). Raises EtcdError: LEASE_NOT_FOUND."""
         return list(self._get(lease_id).keys)
+
+    def all_keys(self, lease_id: int, test: Callable[[bytes], bool]) -> bool:
+        """Return whether all attached keys pass a test. Raises EtcdError: LEASE_NOT_FOUND.
+
+        A lease remembers the last test that its keys have passed, and `attach` applies it to each
+        new key. So a permission check need not visit all keys for each put. The test's result must
+        depend on the key alone, and a test that has passed one key must never raise.
+        """
+        lease = self._get(lease_id)
+        if lease.keys and lease.passed != test:
+            if not all(map(test, lease.keys)):
+                return False
+            lease.passed = test
+        return True
 
     def __len__(self) -> int:
         return len(self._leases)

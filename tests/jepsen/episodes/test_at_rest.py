@@ -112,7 +112,7 @@ def test_a_survey_passes_the_same_server_without_the_bug(story, tmp_path):
     assert tally.served["KV/Range"] and not tally.unanswered
 
 
-def revoke_a_permission_under_a_watch(directory, program):
+def revoke_under_a_watch(directory, program, revocation):
     with new_session(directory, program=program) as session:
         for user, role in (("root", "root"), ("ann", "red")):
             session.call(0, "Auth/UserAdd", {"name": user, "password": user})
@@ -131,15 +131,24 @@ def revoke_a_permission_under_a_watch(directory, program):
             streams = watch("")
             session.call(0, "Auth/AuthEnable")
             streams += [*watch("ann"), *watch("root")]
-            session.call(0, "Auth/RoleRevokePermission", {"role": "red", "key": b"a"})
+            streams[2].create(key=b"a")  # the server treats several watches differently
+            session.call(0, *revocation)
             session.call(0, "KV/Put", {"key": b"a"})
             for stream in streams:
                 stream.await_events()
 
 
-def test_an_episode_demands_that_a_watch_ends_with_its_permission(tmp_path):
+@pytest.mark.parametrize(
+    "revocation",
+    [
+        ("Auth/RoleRevokePermission", {"role": "red", "key": b"a"}),
+        ("Auth/UserChangePassword", {"name": "ann", "password": "new"}),
+    ],
+    ids=["permission", "password"],
+)
+def test_an_episode_demands_that_a_watch_ends_with_its_rights(tmp_path, revocation):
     """WCH-52."""
-    revoke_a_permission_under_a_watch(tmp_path / "correct", PROGRAM)
+    revoke_under_a_watch(tmp_path / "correct", PROGRAM, revocation)
     program = planted.program(planted.watches_are_checked_once)
     with pytest.raises(Violation, match="which it must not get"):
-        revoke_a_permission_under_a_watch(tmp_path / "planted", program)
+        revoke_under_a_watch(tmp_path / "planted", program, revocation)
