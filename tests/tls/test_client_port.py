@@ -16,12 +16,12 @@ import pytest
 
 from kvstore.cluster.processes.launch import START_S, wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.exchange import Exchange
 from kvstore.server.client_port.listener import Listener
 from kvstore.server.client_port.secure import HANDSHAKE_S, Door
 from kvstore.server.client_port.site import Site
 from kvstore.server.descriptors import raise_limit
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.server.scheduling.scheduler import Scheduler
 from kvstore.server.sockets import SocketOptions, listen_tcp
 from kvstore.tls.certificates import SERVER_USAGE

@@ -13,11 +13,11 @@ from types import SimpleNamespace
 import pytest
 
 from kvstore.cluster.processes.launch import START_S, free_ports, wait_until
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.exchange import Exchange
 from kvstore.server.client_port.listener import Listener
 from kvstore.server.client_port.site import Site
 from kvstore.server.peer.transport import PeerTransport
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.server.sockets import SocketOptions, listen_tcp
 from kvstore.tls import trust
 from kvstore.tls.contexts import ServerTls

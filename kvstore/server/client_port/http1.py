@@ -15,13 +15,13 @@ from typing import TYPE_CHECKING, Final
 
 import h11
 
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.exchange import SHORT_BYTES, WRITE_BYTES, HttpApp
 from kvstore.server.client_port.http1_exchange import Http1Exchange
 from kvstore.server.client_port.http1_heads import RequestHead, response_head
 from kvstore.server.client_port.websocket import WebsocketProtocol
 from kvstore.server.cycles import drop_traceback
 from kvstore.server.http2.head import MAX_LIST_BYTES
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.server.sockets import end_sending, peer_of
 

@@ -10,11 +10,11 @@ import socket
 from typing import Final, Protocol
 
 from kvstore.server import sockets
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.protocols import TICK_S, Http2Protocol, ProtocolDetector
 from kvstore.server.client_port.secure import Door
 from kvstore.server.client_port.site import Site
 from kvstore.server.problems import Problems
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.tls.contexts import ServerTls
 
 ACCEPTS_PER_ITERATION: Final = 100

@@ -7,12 +7,12 @@ import logging
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from kvstore.server.client_port.coalescing import PING_ACK_DELAY_S, WriteCoalescer
 from kvstore.server.client_port.connection import GrpcConnection
 from kvstore.server.client_port.http1 import Http1Protocol
 from kvstore.server.client_port.site import Site
 from kvstore.server.http2.frames import FRAME_BYTES, PING, PREFACE, frame
 from kvstore.server.http2.sending import BATCH_BYTES, nothing
+from kvstore.server.scheduling.coalescing import PING_ACK_DELAY_S, WriteCoalescer
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.server.sockets import end_sending, peer_of
 

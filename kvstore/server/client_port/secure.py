@@ -17,8 +17,8 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.problems import Problems
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.server.sockets import end_sending, peer_of
 from kvstore.tls.contexts import ServerTls, Session, peer_chain

@@ -18,8 +18,8 @@ import h11
 from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import ProtocolError, RemoteProtocolError
 
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.exchange import WRITE_BYTES, Exchange, Field
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 
 if TYPE_CHECKING:
     from kvstore.server.client_port.listener import Listener

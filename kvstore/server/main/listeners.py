@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 
 from kvstore.api.version import versions
 from kvstore.server.client_port.access import AccessControl
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.exchange import Exchange, error, respond
 from kvstore.server.client_port.http import HttpRouter, health_routes, metrics_routes, status_routes
 from kvstore.server.client_port.listener import Listener
@@ -33,6 +32,7 @@ from kvstore.server.observability.debug_vars import debug_vars
 from kvstore.server.observability.health import HealthChecks
 from kvstore.server.observability.metrics import ServerMetrics
 from kvstore.server.observability.welcome import DASHBOARD_VARIABLE, welcome_page, welcome_routes
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.server.services.core import Core
 from kvstore.server.sockets import close_unix, listen_tcp, listen_unix, unix_path
 from kvstore.system.tcp import limit_unsent

@@ -3,10 +3,10 @@
 from dataclasses import replace
 from typing import Any, Final
 
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.protocols import Http2Protocol
 from kvstore.server.http2.connection import Connection
 from kvstore.server.http2.sending import Sender, Stream
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.testing.simulation.machines.random_config import RandomConfig
 from tests.mutants.patches import Patches
 from tests.mutants.written.registry import Sim, mutant

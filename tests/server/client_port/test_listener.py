@@ -235,7 +235,7 @@ def test_a_ping_is_acknowledged_however_quickly_its_client_calls(monkeypatch, ga
     """The timer does it for a busy client, and the next response for any other."""
     monkeypatch.setattr("kvstore.server.client_port.protocols.BUSY_CLIENT_GAP_S", gap_s)
     if gap_s < 0:
-        monkeypatch.setattr("kvstore.server.client_port.coalescing.PING_ACK_DELAY_S", 3600)
+        monkeypatch.setattr("kvstore.server.scheduling.coalescing.PING_ACK_DELAY_S", 3600)
     with Running() as server, RawClient(server.port) as client:
         client.call("echo", message(put(b"first")))
         client.h2.ping(bytes(8))

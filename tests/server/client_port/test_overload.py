@@ -18,7 +18,6 @@ from h2.settings import SettingCodes
 
 from kvstore.cluster.processes.launch import wait_until
 from kvstore.server.client_port.calls import Call, Deadlines
-from kvstore.server.client_port.coalescing import WriteCoalescer
 from kvstore.server.client_port.http1 import IGNORED_BYTES, UNREAD_BYTES
 from kvstore.server.client_port.protocols import Http2Protocol
 from kvstore.server.client_port.router import SendMessages
@@ -27,6 +26,7 @@ from kvstore.server.http2.frames import FRAME_BYTES
 from kvstore.server.http2.sending import BATCH_BYTES, CONNECTION_WINDOW
 from kvstore.server.mvcc import fields
 from kvstore.server.mvcc.fields import FieldCache
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from tests.harness.http_client import ask
 from tests.harness.unread import FrozenStreams
 from tests.server.client_port.service import SERVICE, WAIT_S, Put, RawClient, Running, frame, put

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvstore.server.client_port.coalescing import WriteCoalescer
+from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.server.scheduling.scheduler import BUDGET_S, Work
 from tests.server.scheduling.processor import Processor
 
