@@ -14,7 +14,7 @@ import binascii
 import json
 import re
 from collections.abc import Callable, Mapping
-from decimal import Decimal
+from decimal import Decimal, InvalidOperation
 from typing import Any, Final
 
 from google.protobuf import message_factory
@@ -264,7 +264,12 @@ def _integer(value: Any) -> int | None:
         return None
     if match[1] is None and match[2] is None:
         return int(value)
-    number = Decimal(value)
+    if not value[: match.start(2) if match[2] else None].strip("-0."):
+        return 0  # whatever its exponent
+    try:
+        number = Decimal(value)
+    except InvalidOperation:  # the exponent has too many digits
+        return None
     if number.adjusted() > _MAX_DIGITS or number != number.to_integral_value():
         return None
     return int(number)

@@ -140,6 +140,11 @@ def test_integers_are_numbers_or_strings(text: str, number: int) -> None:
     assert read(f'{{"limit":{text}}}').limit == number
 
 
+@pytest.mark.parametrize("text", ["0e30", "-0.0E-30", "0e99999999999999999999"])
+def test_zero_is_zero_with_any_exponent(text: str) -> None:
+    assert read(f'{{"limit":{text}}}').limit == 0
+
+
 @pytest.mark.parametrize(
     "text",
     [
@@ -147,6 +152,8 @@ def test_integers_are_numbers_or_strings(text: str, number: int) -> None:
         "-9223372036854775809",
         '"9223372036854775808"',
         "1e19",
+        "1e99999999999999999999",
+        '"1e-99999999999999999999"',
         "7.5",
         '"7.5"',
         "7e-1",
