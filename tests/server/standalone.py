@@ -1,6 +1,7 @@
 """Parts of a member whose callbacks do nothing, for tests of one part without its neighbours."""
 
 import math
+from operator import call
 
 from kvstore.server.apply.applier import Applier
 from kvstore.server.auth.tokens import SimpleTokens
@@ -14,6 +15,10 @@ def ignore(*_):
     pass
 
 
+def reraise(error):
+    raise error
+
+
 def new_applier(store, lessor, cluster):
     applier = Applier(store, lessor, cluster, SimpleTokens(), lambda: 0.0, ignore)
     applier.on_members_changed = applier.users.on_change = ignore
@@ -23,6 +28,7 @@ def new_applier(store, lessor, cluster):
 def new_member(*parts, clock=lambda: 0.0, later=None, scheduler=None, **others):
     """Without a scheduler, nothing is deferred."""
     scheduler = scheduler or Scheduler(lambda: 0.0, others["schedule"])
+    others = {"enter": call, "fatal": reraise, **others}
     member = Member(
         *parts, clock=clock, later=later, scheduler=scheduler, on_diverged=ignore, **others
     )

@@ -24,6 +24,7 @@ from kvstore.api.errors import (
     Status,
 )
 from kvstore.server.client_port.messages import PREFIX_BYTES, WINDOW_BITS
+from kvstore.server.containment import contain, contained
 from kvstore.server.cycles import drop_cancellation, drop_traceback
 from kvstore.server.histogram import Histogram, exponential
 
@@ -177,6 +178,10 @@ class Caller(Protocol):
     def refuse(self, number: int, status: Status) -> None:
         """Send an error status instead of a response."""
 
+    @property
+    def abort(self) -> Callable[[], object]:
+        """Ends the connection (`containment.Owner`)."""
+
 
 class Cancellable(Protocol):
     """The task, future or `Pipeline` that serves a call."""
@@ -191,6 +196,7 @@ class Call:
         deadline: when the client gives up, in seconds of the event loop's clock, or None.
         tick: key of its shared timer in `Deadlines`; 0 while it has no timer.
         over: whether the call has been answered, or nobody waits for the response.
+        proposed: whether it has proposed a write. From then on, it cannot be refused for a bug.
         body: the request of a unary call, as the client has sent it.
         timing: a further `Timing` that counts this call, or None.
         identified: the caller and the auth revision when its token was last valid (`Callers`).
@@ -209,6 +215,7 @@ class Call:
         "identified",
         "on_cancel",
         "over",
+        "proposed",
         "tick",
         "timing",
     )
@@ -227,7 +234,7 @@ class Call:
         self.body = body
         self.deadline: float | None = None
         self.tick = 0
-        self.over = False
+        self.over = self.proposed = False
         self.timing: Timing | None = None
         self._began = perf_counter()
 
@@ -328,7 +335,10 @@ class Call:
         self.reply(self.status_of(error))
 
     def status_of(self, error: BaseException) -> Status:
-        """Return the status for an exception of the handler. Log it if it is a bug."""
+        """Return the status for an exception of the handler. Log it if it is a bug.
+
+        A bug ends the connection instead if an error would be untrue, or can no longer be sent.
+        """
         if isinstance(error, EtcdError):
             drop_traceback(error)
             if error.status in BEFORE_3_6 and _VERSION_BEFORE_3_6.match(self._plan.version):
@@ -337,9 +347,15 @@ class Call:
         if isinstance(error, asyncio.CancelledError):
             return CANCELED
         log.error("%s from %s failed", self.path, self.peer, exc_info=error)
+        if self.proposed or self.over:
+            self.abort()
         if isinstance(error, Exception):
             self._plan.router.on_failure(error)
         return Status(Code.INTERNAL, f"internal error: {type(error).__name__}")
+
+    def abort(self) -> None:
+        """End the call's connection (`containment.Owner`)."""
+        self._caller.abort()
 
     def serve_in(self, work: Cancellable) -> None:
         """Record the task or pipeline that serves a streaming call, so `end` can cancel it."""
@@ -351,6 +367,7 @@ class Call:
         future.add_done_callback(self._on_work_done)
         return future
 
+    @contained
     def _on_work_done(self, work: asyncio.Future[bytes]) -> None:
         del self._work  # avoids a reference cycle through an exception's traceback
         if work.cancelled():
@@ -360,11 +377,10 @@ class Call:
         error = work.exception()
         if error is None:
             self.reply(work.result())
-        elif self.over:
-            drop_traceback(error)
         else:
             self.fail(error)
 
+    @contained
     def end(self, status: Status) -> None:
         """End the call from outside its handler. The first reason given is the one reported."""
         if not hasattr(self, "_end"):
@@ -458,7 +474,7 @@ class Deadlines:
         calls, self._new = self._new, []
         for call in calls:
             if not call.over:
-                self._share_timer(call)
+                contain(call, self._share_timer, call)
 
     def _share_timer(self, call: Call) -> None:
         assert call.deadline is not None

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Final, NamedTuple, Protocol
 
 from kvstore.server.client_port.calls import Cancellable
+from kvstore.server.containment import Owner
 
 Field = tuple[bytes, bytes]
 
@@ -121,6 +122,10 @@ class ShortExchange(Protocol):
     peer: str
     common_name: str
     work: Cancellable | None
+
+    @property
+    def connection(self) -> Owner:
+        """Keep this instead of the exchange once the call is over, to avoid a reference cycle."""
 
     def reply(
         self, status: int, fields: Iterable[Field], body: bytes, *, as_chunk: bool = False

@@ -11,14 +11,16 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 import h11
 
 from kvstore.server.client_port.exchange import SHORT_BYTES, WRITE_BYTES, HttpApp
 from kvstore.server.client_port.http1_exchange import Http1Exchange
-from kvstore.server.client_port.http1_heads import RequestHead, response_head
+from kvstore.server.client_port.http1_heads import RequestHead, refusal
 from kvstore.server.client_port.websocket import WebsocketProtocol
+from kvstore.server.containment import contain, contained
 from kvstore.server.cycles import drop_traceback
 from kvstore.server.http2.head import MAX_LIST_BYTES
 from kvstore.server.scheduling.coalescing import WriteCoalescer
@@ -127,7 +129,7 @@ class Http1Protocol(asyncio.Protocol):
                     return
         except h11.RemoteProtocolError as error:
             drop_traceback(error)
-            self._bad_request(error.error_status_hint)
+            self._bad_request(error.error_status_hint, str(error))
 
     def _defer(self, *, busy: bool) -> None:
         self._deferred = True
@@ -136,12 +138,15 @@ class Http1Protocol(asyncio.Protocol):
             self._transport.pause_reading()
 
     def _hold_input(self) -> None:
-        """Keep what follows a complete request until that has its response."""
+        """Keep what follows a complete request until that has its response.
+
+        It is not judged before then, because an error would be taken for that response.
+        """
         if not self._input:
             return
         if self._exchange is not None and self._exchange.head.is_last:
-            raise h11.RemoteProtocolError("data follows the last request")
-        if len(self._input) > UNREAD_BYTES:
+            self._input.clear()  # RFC 9112, section 9.6
+        elif len(self._input) > UNREAD_BYTES:
             self._transport.pause_reading()
 
     def _take_head(self) -> RequestHead | None:
@@ -209,17 +214,16 @@ class Http1Protocol(asyncio.Protocol):
             return False
         exchange = self._exchange
         if exchange is not None:
-            if head.is_last:
-                self._hold_input()
             exchange.complete()
             if exchange.work is None and not (self._writable is None and exchange.take_shortcut()):
                 self.serve_in_task(exchange)
         return True
 
     def serve_in_task(self, exchange: Http1Exchange, app: HttpApp | None = None) -> None:
-        exchange.work = task = self._site.run(self._site.serve_http(exchange, app))
+        exchange.work = task = self._site.run(self, self._site.serve_http(exchange, app))
         task.add_done_callback(self._on_task_done)
 
+    @contained
     def _on_task_done(self, task: asyncio.Task[None]) -> None:
         if self._exchange is None or self._exchange.work is not task:
             return
@@ -240,7 +244,7 @@ class Http1Protocol(asyncio.Protocol):
             if not self._deferred:
                 self._transport.resume_reading()
                 # The caller may be the state machine, which must not be entered again.
-                self._coalescer.soon(self._advance)
+                self._coalescer.soon(partial(contain, self, self._advance))
         else:
             self.consumed()
 
@@ -249,18 +253,15 @@ class Http1Protocol(asyncio.Protocol):
         if exchange is not None and exchange.work is not None:
             exchange.work.cancel()
 
-    def _bad_request(self, status: int) -> None:
+    def _bad_request(self, status: int, cause: str) -> None:
         """Answer a request that cannot be served, if that is still possible, and hang up."""
         if self._exchange is not None:
             is_answered = self._exchange.started
         else:
-            is_answered = self._arriving is not None and self._arriving.websocket is None
+            is_answered = self._arriving is not None
         self._cancel()
-        if is_answered:
-            self.flush()
-            self._transport.abort()
-            return
-        self.write(response_head(status, (), b"Connection: close\r\nContent-Length: 0\r\n"))
+        if not is_answered:
+            self.write(refusal(status, cause))
         self._close_gracefully()
 
     def _switch_to_websocket(self, request: h11.Request) -> None:
@@ -293,6 +294,7 @@ class Http1Protocol(asyncio.Protocol):
         self.closing = True
         self.flush()
         self._input.clear()
+        self._searched = 0
         self._arriving = None
         self._transport.resume_reading()
         if self._transport.can_write_eof():
@@ -310,21 +312,21 @@ class Http1Protocol(asyncio.Protocol):
             self._transport.pause_reading()  # `go_on` resumes, and then the end is reported again
             return True
         exchange = self._exchange
+        if self._arriving is not None or (exchange is None and self._searched):
+            self._bad_request(400, "the connection ends in the middle of the request")
+            return False
         if exchange is None or exchange.waits:
             return False
         self.closing = True
         self._half_closed_at = min(self._half_closed_at, self._loop.time())
-        if self._arriving is not None:
-            self._bad_request(400)
-            return False
         return not self.secure
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._listener.closed(self)
         self._cancel()
         if self._linger_timer is not None:
             self._linger_timer.cancel()
         self.resume_writing()
-        self._listener.closed(self)
 
     def write(self, data: bytes) -> None:
         """Send short data, together with all that is produced in this iteration of the loop."""
@@ -352,9 +354,11 @@ class Http1Protocol(asyncio.Protocol):
                 self.moved_bytes += WRITE_BYTES
                 await self._coalescer.scheduler.turn(Work.READS)
 
+    @contained
     def pause_writing(self) -> None:
         self._writable = self._loop.create_future()
 
+    @contained
     def resume_writing(self) -> None:
         writable, self._writable = self._writable, None
         if writable is not None and not writable.done():
@@ -394,7 +398,7 @@ class Http1Protocol(asyncio.Protocol):
         if exchange is None:
             is_incomplete = not self._deferred and (self._input or self._arriving)
             if is_incomplete and now - self._begun_at > HEADER_TIMEOUT_S:
-                self._bad_request(408)
+                self._bad_request(408, f"the request is incomplete after {HEADER_TIMEOUT_S:g} s")
         elif not exchange.started and now - self._half_closed_at > HALF_CLOSED_S:
             self._transport.abort()
         elif exchange.work is None:  # the application limits the time and memory of a slow body

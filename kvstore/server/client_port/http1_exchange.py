@@ -40,7 +40,7 @@ class Http1Exchange(Exchange):
         self.work: Cancellable | None = None
         self.awaits_continue = head.expects_continue
         self.ended = False
-        self._protocol = protocol
+        self.connection = protocol
         self._length = length
         self._data = bytearray()
         self._complete = False
@@ -88,19 +88,19 @@ class Http1Exchange(Exchange):
         self._begin(status, (*fields, *self.head.added), None if as_chunk else len(body))
         self.ended = True
         try:
-            self._protocol.write(b"".join(self._framed(body) + self._framed(b"")))
-            self._protocol.finish(self)
+            self.connection.write(b"".join(self._framed(body) + self._framed(b"")))
+            self.connection.finish(self)
         except OSError:  # an error of TLS must not reach the service that has answered
             self.abort()
 
     def continue_with(self, app: HttpApp) -> None:
         self.added = self.head.added
-        self._protocol.serve_in_task(self, app)
+        self.connection.serve_in_task(self, app)
 
     async def read(self) -> bytes:
         if self.awaits_continue:
             self.awaits_continue = False
-            self._protocol.write(CONTINUE)
+            self.connection.write(CONTINUE)
         while not self._data:
             if self._complete:
                 return b""
@@ -108,7 +108,7 @@ class Http1Exchange(Exchange):
             await self._waiter
         data = bytes(self._data[:PIECE_BYTES])
         del self._data[:PIECE_BYTES]
-        self._protocol.consumed()
+        self.connection.consumed()
         return data
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
@@ -121,7 +121,7 @@ class Http1Exchange(Exchange):
         elif not self.head.is_old:
             framing = b"Transfer-Encoding: chunked\r\n"
             self._is_chunked = self.method != "HEAD"
-        if self._protocol.will_close(self):
+        if self.connection.will_close(self):
             framing += b"Connection: close\r\n"
         self.started = True
         self.awaits_continue = False
@@ -132,15 +132,15 @@ class Http1Exchange(Exchange):
         if self.method == "HEAD" or not data:
             return
         if len(data) > WRITE_BYTES:
-            await self._protocol.write_in_pieces(*self._framed(data))
+            await self.connection.write_in_pieces(*self._framed(data))
         else:
-            self._protocol.write(b"".join(self._framed(data)))
-            await self._protocol.writable()
+            self.connection.write(b"".join(self._framed(data)))
+            await self.connection.writable()
 
     def try_write(self, data: bytes) -> bool:
-        if not self._protocol.is_writable:
+        if not self.connection.is_writable:
             return False
-        self._protocol.write(b"".join(self._framed(data)))
+        self.connection.write(b"".join(self._framed(data)))
         return True
 
     def _framed(self, data: bytes) -> tuple[bytes, ...]:
@@ -152,11 +152,11 @@ class Http1Exchange(Exchange):
 
     async def end(self) -> None:
         if rest := b"".join(self._framed(b"")):
-            self._protocol.write(rest)
+            self.connection.write(rest)
         self.ended = True
 
     def abort(self) -> None:
-        self._protocol.abort()
+        self.connection.abort()
 
     def progress(self) -> tuple[float, int]:
-        return self._protocol.moved_at, self._protocol.moved_bytes
+        return self.connection.moved_at, self.connection.moved_bytes

@@ -13,10 +13,13 @@ from urllib.parse import unquote
 
 import h11
 
-from kvstore.server.client_port.exchange import Field, Shortcut
+from kvstore.server.client_port.exchange import TEXT, Field, Shortcut
 from kvstore.server.http2.head import CACHED_HEADS, KEPT_BYTES, MAX_FIELDS, MAX_LIST_BYTES, size_of
 
 CONTINUE: Final = b"HTTP/1.1 100 \r\n\r\n"
+
+CAUSE_CHARS: Final = 200
+"""Longest cause in a refusal. That of `h11` may quote a whole line of the request."""
 
 _CONTENT_LENGTH: Final = b"content-length"
 _PLAIN_LENGTH: Final = re.compile(rb"\r\n[Cc]ontent-[Ll]ength: ([0-9]{1,18})\r\n(?![ \t])")
@@ -27,16 +30,15 @@ _TRACING: Final = re.compile(
     re.IGNORECASE,
 )
 """Valid fields that tracers and proxies add, with a new value each time. Nothing reads them."""
+_SCHEME_AND_HOST: Final = re.compile(r"https?://[^/?]*/?", re.IGNORECASE)
 
 
 def origin_form(target: bytes) -> str:
     """Return the path and the query of a request's target, which may be a whole URL (RFC 9112,
     section 3.2.2)."""
     text = target.decode("latin-1")
-    if text.startswith(("http://", "https://")):
-        host, slash, rest = text.partition("://")[2].partition("/")
-        return slash + rest if slash else "/" + "?".join(host.partition("?")[2:])
-    return text
+    start = _SCHEME_AND_HOST.match(text)
+    return text if start is None else "/" + text[start.end() :]
 
 
 class RequestHead:
@@ -46,7 +48,7 @@ class RequestHead:
         fields: the fields without Content-Length, and perhaps without those for tracing.
         chunks: the parser of the body, if that is chunked. Such a section is not shared.
         is_old: whether the client speaks HTTP/1.0, and so knows no chunks.
-        is_last: whether the client will send no further request.
+        is_last: whether the connection closes after this request. Further input is discarded.
         shortcut, added, waits: what the application has decided (`Exchange.remember`).
     """
 
@@ -61,11 +63,16 @@ class RequestHead:
         self.fields = [field for field in fields if field[0] != _CONTENT_LENGTH]
         self.chunks = parser if b"transfer-encoding" in values else None
         self.is_old = request.http_version < b"1.1"
-        self.is_last = self.is_old or _asks_to_close(fields)
+        # A proxy may have taken such a request to end elsewhere (RFC 9112, section 6.1).
+        has_two_lengths = self.chunks is not None and _CONTENT_LENGTH in values
+        self.is_last = self.is_old or has_two_lengths or _asks_to_close(fields)
         self.expects_continue = parser.they_are_waiting_for_100_continue
         self.websocket = request if values.get(b"upgrade", b"").lower() == b"websocket" else None
-        if self.websocket is not None and b"host" not in values:  # only HTTP/1.0 gets this far
-            raise h11.RemoteProtocolError("a websocket needs a Host field")
+        if self.websocket is not None:
+            if b"host" not in values:  # only HTTP/1.0 gets this far
+                raise h11.RemoteProtocolError("a websocket needs a Host field")
+            if self.chunks is not None or int(values.get(_CONTENT_LENGTH, b"0")):
+                raise h11.RemoteProtocolError("the request for a websocket must have no body")
         self.shortcut: Shortcut | None = None
         self.added: list[Field] = []
         self.waits = False
@@ -108,7 +115,7 @@ class RequestHeads:
         has_other_length = section.lower().count(_CONTENT_LENGTH) > (1 if plain else 0)
         if has_other_length:
             length = int(dict(request.headers).get(_CONTENT_LENGTH, b"0"))
-        elif head.chunks is None and is_short:
+        elif head.chunks is None and head.websocket is None and is_short:
             if len(self._cache) >= CACHED_HEADS:
                 self._cache.clear()
             self._cache[key] = head
@@ -118,6 +125,14 @@ class RequestHeads:
 def response_head(status: int, fields: tuple[Field, ...], framing: bytes) -> bytes:
     """Return a response's header section. `framing` holds its last lines."""
     return b"%b%b\r\n" % (_first_lines(status, fields, int(time.time())), framing)
+
+
+def refusal(status: int, cause: str, *fields: Field) -> bytes:
+    """Return the whole response to a request that breaks the protocol. It ends the connection."""
+    body = f"{status} {HTTPStatus(status).phrase}: {cause[:CAUSE_CHARS]}\n".encode()
+    fields += ((b"content-type", TEXT.encode()), (b"x-content-type-options", b"nosniff"))
+    framing = b"Connection: close\r\nContent-Length: %d\r\n" % len(body)
+    return response_head(status, fields, framing) + body
 
 
 @lru_cache(maxsize=16)

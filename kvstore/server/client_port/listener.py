@@ -13,6 +13,7 @@ from kvstore.server import sockets
 from kvstore.server.client_port.protocols import TICK_S, Http2Protocol, ProtocolDetector
 from kvstore.server.client_port.secure import Door
 from kvstore.server.client_port.site import Site
+from kvstore.server.containment import contain, report
 from kvstore.server.problems import Problems
 from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.tls.contexts import ServerTls
@@ -136,7 +137,7 @@ class Listener:
             self.held = False
             for protocol in list(self.protocols):
                 if isinstance(protocol, ProtocolDetector):
-                    self._loop.call_soon(protocol.release)
+                    self._loop.call_soon(contain, protocol, protocol.release)
 
     def _open(self) -> None:
         if self._timer is not None:
@@ -199,7 +200,9 @@ class Listener:
     async def _connect(self, connection: socket.socket) -> None:
         try:
             await self._loop.connect_accepted_socket(self._protocol, connection)
-        except OSError:  # the client has left
+        except Exception as error:
+            if not isinstance(error, OSError):  # else the client has left
+                report(error)
             connection.close()
             self._free_slot()
 
@@ -243,7 +246,7 @@ class Listener:
             self.has_small_buffers = are_small
             for protocol in list(self.protocols):
                 if isinstance(protocol, Http2Protocol):
-                    protocol.size_buffer()
+                    contain(protocol, protocol.size_buffer)
 
     def closed(self, protocol: ClientProtocol) -> None:
         self._silent.pop(protocol, None)
@@ -258,7 +261,7 @@ class Listener:
         self._timer = self._loop.call_later(TICK_S, self._tick)  # first, in case a tick raises
         now = self._loop.time()
         for protocol in list(self.protocols):
-            protocol.tick(now)
+            contain(protocol, protocol.tick, now)
         self._bound_kept()
         self._use_small_buffers(self._buffered > BUFFERED_BYTES)
         self._listen()  # a silent client may be evictable by now
@@ -287,7 +290,7 @@ class Listener:
             self._socket.shutdown(socket.SHUT_RDWR)
         self._socket.close()
         for protocol in list(self.protocols):
-            protocol.drain()
+            contain(protocol, protocol.drain)
 
     async def drained(self, timeout_s: float) -> bool:
         """Wait until all calls have ended. Return whether they did in time."""
@@ -317,6 +320,5 @@ class Listener:
                 await asyncio.sleep(_POLL_S)
         for protocol in list(self.protocols):
             protocol.abort()
-        while self.protocols:  # `connection_lost` runs in the next iteration
-            await asyncio.sleep(0)
+        await asyncio.sleep(0)  # `connection_lost` runs in the next iteration
         await self._site.end()

@@ -9,11 +9,13 @@ from __future__ import annotations
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from kvstore.api.errors import EtcdError, Status
 from kvstore.server.client_port.calls import CANCELED, OK, Call
 from kvstore.server.client_port.messages import framed
+from kvstore.server.containment import contain, contained
 from kvstore.server.cycles import drop_cancellation
 from kvstore.server.http2.sending import nothing
 from kvstore.server.scheduling.scheduler import Work
@@ -53,6 +55,10 @@ class Duplex(Protocol):
 
     def end(self, status: Status) -> None:
         """Tell the client how the call has ended."""
+
+    @property
+    def abort(self) -> Callable[[], object]:
+        """Ends the connection (`containment.Owner`)."""
 
 
 class Batch:
@@ -125,6 +131,9 @@ class Pipeline:
     def cancel(self) -> None:
         """End the call for the reason that `Call.end` was given."""
         self._end(self._call.reason)
+
+    def abort(self) -> None:
+        self._call.abort()
 
     def advance(self, *, scheduled: bool = False) -> None:
         """Send the responses that are due, and serve the requests that have arrived."""
@@ -219,8 +228,9 @@ class Pipeline:
                 self._refuse(error)
             self._router.scheduler.submit(Work.REQUESTS, self._resume)
 
-        caught_up.add_done_callback(arrived)
+        caught_up.add_done_callback(partial(contain, self, arrived))
 
+    @contained
     def _resume(self) -> bool:
         requests, self._unchecked, self._paused = self._unchecked, [], False
         if not self._call.over:
@@ -247,6 +257,7 @@ class PipeDuplex:
 
     def __init__(self, pipe: Pipe) -> None:
         self.peer = pipe.peer
+        self.abort = pipe.abort
         self.on_change: Callable[[], None] = nothing
         self.closed = self.full = False
         self._pipe = pipe
@@ -272,15 +283,15 @@ class PipeDuplex:
         future.add_done_callback(self._done)
         return future
 
+    @contained
     def _done(self, future: asyncio.Future[Any]) -> None:
         self.closed |= future.cancelled()
         drop_cancellation(future)
         error = None if future.cancelled() else future.exception()
         if future is self._sending:
             self.full = False
-            if error is not None and not self._status.done():
-                self._status.set_exception(error)
-                return
+            if error is not None:
+                raise error
         self.on_change()
 
     def end(self, status: Status) -> None:

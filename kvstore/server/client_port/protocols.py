@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.server.client_port.connection import GrpcConnection
 from kvstore.server.client_port.http1 import Http1Protocol
 from kvstore.server.client_port.site import Site
+from kvstore.server.containment import contain, contained
 from kvstore.server.http2.frames import FRAME_BYTES, PING, PREFACE, frame
 from kvstore.server.http2.sending import BATCH_BYTES, nothing
 from kvstore.server.scheduling.coalescing import PING_ACK_DELAY_S, WriteCoalescer
@@ -70,6 +71,7 @@ class ProtocolDetector(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._timer: asyncio.TimerHandle
 
+    @contained
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._transport = transport
@@ -116,8 +118,8 @@ class ProtocolDetector(asyncio.Protocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
-        self._timer.cancel()
         self._listener.closed(self)
+        self._timer.cancel()
 
     @property
     def idle(self) -> bool:
@@ -170,7 +172,9 @@ class Http2Protocol(asyncio.Protocol):
         self.connection.peer = peer_of(transport.get_extra_info("peername"))
         self.connection.on_output = self._flush_soon
         self.connection.clock = self._loop.time
-        self.connection.on_lazy_output = partial(self._coalescer.lazily, self.connection.flush_lazy)
+        self.connection.abort = transport.abort
+        flush_lazy = self.connection.flush_lazy
+        self.connection.on_lazy_output = partial(self._coalescer.lazily, self, flush_lazy)
         self._secure = transport.get_extra_info("ssl_object") is not None
         self.connection.common_name = self._site.common_name(transport)
         if self._secure:
@@ -259,6 +263,7 @@ class Http2Protocol(asyncio.Protocol):
         if connection.requests:  # uploads that had waited for memory
             self._defer(busy=True)
 
+    @contained
     def _send_more(self) -> bool:
         self._pushing = False
         self.connection.push()
@@ -280,11 +285,13 @@ class Http2Protocol(asyncio.Protocol):
     def eof_received(self) -> bool:
         return False
 
+    @contained
     def pause_writing(self) -> None:
         self.connection.pause()
         self._transport.pause_reading()
         self._note_buffered(self._transport.get_write_buffer_size())
 
+    @contained
     def resume_writing(self) -> None:
         self._received_at = self._loop.time()  # the client is reading, so it is alive
         self._note_buffered(0)
@@ -292,6 +299,7 @@ class Http2Protocol(asyncio.Protocol):
         self.connection.resume()
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._listener.closed(self)
         self._note_buffered(0)
         self.connection.lost()
         self.connection.on_output = nothing
@@ -299,7 +307,6 @@ class Http2Protocol(asyncio.Protocol):
         for timer in (self._keepalive_timer, self._linger_timer):
             if timer is not None:
                 timer.cancel()
-        self._listener.closed(self)
 
     @property
     def idle(self) -> bool:
@@ -310,7 +317,7 @@ class Http2Protocol(asyncio.Protocol):
         """Send GOAWAY. Requests that the client has already sent are still served."""
         self._draining = True
         self.connection.announce_drain()
-        self._loop.call_later(DRAIN_ACK_S, self.connection.drain)
+        self._loop.call_later(DRAIN_ACK_S, contain, self, self.connection.drain)
 
     def abort(self) -> None:
         self._transport.abort()
@@ -321,6 +328,7 @@ class Http2Protocol(asyncio.Protocol):
         self.connection.adjust_first_window()
         self.connection.expire(now)
 
+    @contained
     def _keep_alive(self, now: float) -> None:
         """Ping or disconnect a silent client. Set a timer if that is due before the next tick."""
         limits = self._site.limits

@@ -44,6 +44,10 @@ class Pipe(Protocol):
     def window(self) -> Callable[[], int]:
         """Returns how many bytes the client would take now."""
 
+    @property
+    def abort(self) -> Callable[[], object]:
+        """Ends the connection (`containment.Owner`)."""
+
 
 class Requests:
     """Iterates over the parsed requests of a streaming call, and sends its responses.

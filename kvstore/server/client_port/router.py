@@ -36,6 +36,7 @@ from kvstore.server.client_port.messages import MAX_RECV_BYTES, PREFIX_BYTES, ch
 from kvstore.server.client_port.pipelined import Batch, PipeDuplex, Pipeline
 from kvstore.server.client_port.requests import Pipe, Requests
 from kvstore.server.client_port.unread import UnreadResponses
+from kvstore.server.containment import contain
 from kvstore.server.http2.upload_memory import UPLOAD_BYTES, UploadMemory
 from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
 
@@ -256,7 +257,8 @@ class GrpcRouter:
         except Exception as error:
             call.fail(error)
             return
-        self._handle_outcome(method, call, result)
+        if result is not None:
+            self._handle_outcome(method, call, result)
         if not call.over:
             caller.streams[number] = call
             if call.deadline is not None:
@@ -323,7 +325,8 @@ class GrpcRouter:
                 self._handle_outcome(method, call, result)
             return False
 
-        caught_up.add_done_callback(lambda _: Wakeup(self.scheduler, Work.REQUESTS, resume).now())
+        job = Wakeup(self.scheduler, Work.REQUESTS, partial(contain, call, resume))
+        caught_up.add_done_callback(lambda _: job.now())
 
     def _serve(self, method: Method, call: Call, body: bytes, *, final: bool = False) -> Outcome:
         """Parse a request, check it, and pass it to its handler. `final`: see `_admit`."""
@@ -376,7 +379,10 @@ class GrpcRouter:
     async def invoke(
         self, path: str, metadata: Mapping[bytes, bytes], message: bytes, peer: str = ""
     ) -> bytes:
-        """Make a unary call from inside the process. Raises EtcdError."""
+        """Make a unary call from inside the process.
+
+        Raises EtcdError, or ConnectionAbortedError if a bug has left the outcome unknown.
+        """
         plan = self.plan(path, metadata)
         if isinstance(plan, Status):
             raise EtcdError(plan)
@@ -484,6 +490,10 @@ class _LocalCaller:
         self.streams.clear()
         if not self.result.done():
             self.result.set_exception(EtcdError(status))
+
+    def abort(self) -> None:
+        if hasattr(self, "result") and not self.result.done():
+            self.result.set_exception(ConnectionAbortedError("the call has failed"))
 
 
 def _later(seconds: float, call: Callable[[], None]) -> None:

@@ -17,6 +17,7 @@ import ssl
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
+from kvstore.server.containment import contained
 from kvstore.server.problems import Problems
 from kvstore.server.scheduling.coalescing import WriteCoalescer
 from kvstore.server.scheduling.scheduler import Work
@@ -76,6 +77,7 @@ class Door(asyncio.Protocol):
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
 
+    @contained
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
         self._raw = transport
@@ -158,10 +160,12 @@ class Door(asyncio.Protocol):
     def eof_received(self) -> bool | None:
         return None if self._secure is None else self._secure.protocol.eof_received()
 
+    @contained
     def pause_writing(self) -> None:
         if self._secure is not None:
             self._secure.protocol.pause_writing()
 
+    @contained
     def resume_writing(self) -> None:
         if self._secure is not None:
             self._secure.protocol.resume_writing()

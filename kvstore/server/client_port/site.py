@@ -7,6 +7,7 @@ import asyncio
 import logging
 from collections.abc import Coroutine
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
 from typing import Any, Final
 
@@ -24,6 +25,7 @@ from kvstore.server.client_port.messages import (
 from kvstore.server.client_port.pipelined import Pipeline
 from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.client_port.streams import Http2Exchange, RpcDuplex, RpcStream
+from kvstore.server.containment import Owner, contain
 from kvstore.server.cycles import drop_cancellation
 from kvstore.server.http2.connection import UNLIMITED
 from kvstore.server.http2.frames import ConnectionFailure
@@ -199,36 +201,41 @@ class Site:
                 duplex = RpcDuplex(connection, stream, limit, plan.encoding)
                 Pipeline(self._router, Call(plan, duplex, 0), duplex).begin(timeout)
                 return
-            call = RpcStream(stream, connection.peer, limit, plan.encoding, self._router.unread)
-            call.common_name = connection.common_name
-            call.task = self.run(self._serve_call(plan, call, timeout))
+            call = RpcStream(connection, stream, limit, plan.encoding, self._router.unread)
+            call.task = self.run(connection, self._serve_call(plan, call, timeout))
         else:
             exchange = Http2Exchange(stream, connection.peer, secure=secure)
             exchange.common_name = connection.common_name
-            exchange.task = self.run(self.serve_http(exchange))
+            exchange.task = self.run(connection, self.serve_http(exchange))
 
-    def run(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+    def run(self, owner: Owner, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Start a task for a connection. If the task fails, the connection is aborted."""
         task = asyncio.get_running_loop().create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(partial(contain, owner, self._ended))
         return task
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         drop_cancellation(task)
+        if not task.cancelled():
+            task.result()
 
     async def _serve_call(self, plan: Plan, call: RpcStream, timeout: bytes) -> None:
         assert self._router is not None
         call.end(await self._router.run(plan, call, timeout))
 
     async def serve_http(self, exchange: Exchange, app: HttpApp | None = None) -> None:
-        """Serve a request that is not gRPC. Answers a failure of the application with 500."""
+        """Serve a request that is not gRPC.
+
+        If the application fails, only a GET is answered with 500: any other may have had an effect.
+        """
         try:
             await (app or self.http)(exchange)
         except Exception:
-            log.exception("%s %s failed", exchange.method, exchange.path)
-            if exchange.started:
+            if exchange.started or exchange.method != "GET":
                 raise
+            log.exception("GET %s failed", exchange.path)
             await respond(exchange, error(500, "Internal Server Error"))
 
     async def end(self) -> None:

@@ -78,12 +78,18 @@ class RpcStream(AsyncStream):
     """A streaming call (`requests.Pipe`)."""
 
     def __init__(
-        self, stream: Stream, peer: str, limit: int, encoding: bytes, unread: UnreadResponses
+        self,
+        connection: GrpcConnection,
+        stream: Stream,
+        limit: int,
+        encoding: bytes,
+        unread: UnreadResponses,
     ) -> None:
         super().__init__(stream)
         self._unread = unread
-        self.peer = peer
-        self.common_name = ""
+        self.peer = connection.peer
+        self.common_name = connection.common_name
+        self.abort = connection.abort
         self._started = False
         self._splitter = Splitter(limit, encoding)
 
@@ -160,6 +166,9 @@ class RpcDuplex:
     @property
     def common_name(self) -> str:
         return self._connection.common_name
+
+    def abort(self) -> None:
+        self._connection.abort()
 
     @property
     def closed(self) -> bool:

@@ -19,6 +19,8 @@ from wsproto import ConnectionType, WSConnection, events
 from wsproto.utilities import ProtocolError, RemoteProtocolError
 
 from kvstore.server.client_port.exchange import WRITE_BYTES, Exchange, Field
+from kvstore.server.client_port.http1_heads import origin_form, refusal
+from kvstore.server.containment import contained
 from kvstore.server.scheduling.coalescing import WriteCoalescer
 
 if TYPE_CHECKING:
@@ -45,7 +47,7 @@ class Websocket(Exchange):
     ) -> None:
         super().__init__()
         self.method = "GET"
-        path, _, self.query = request.target.decode("latin-1").partition("?")
+        path, _, self.query = origin_form(request.target).partition("?")
         self.path = unquote(path)
         self.fields = list(request.headers)
         self.secure = secure
@@ -67,10 +69,10 @@ class Websocket(Exchange):
     def accept(self, subprotocol: str | None = None) -> None:
         """Complete the websocket handshake. Otherwise the client gets a plain HTTP response."""
         self.started = True
-        self._protocol.send(events.AcceptConnection(subprotocol=subprotocol))
+        self._protocol.accept(subprotocol)
 
     async def read(self) -> bytes:
-        return await self._protocol.message()
+        return await self._protocol.message() or b"\n"  # an empty piece would end the body
 
     async def start(self, status: int, fields: Iterable[Field], length: int | None = None) -> None:
         if not self.started:
@@ -152,6 +154,8 @@ class WebsocketProtocol(asyncio.Protocol):
         self._writable: asyncio.Future[None] | None = None
         self._events: Iterator[events.Event] | None = None
         """Received events whose processing is deferred."""
+        self._early: bytes | None = b""
+        """Input that has arrived before the handshake is complete; None afterwards."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         assert isinstance(transport, asyncio.Transport)
@@ -162,20 +166,37 @@ class WebsocketProtocol(asyncio.Protocol):
             for _ in self._socket.events():
                 pass
         except RemoteProtocolError as error:
-            refusal = error.event_hint or events.RejectConnection()
-            self.send(refusal)
+            hint = error.event_hint
+            assert isinstance(hint, events.RejectConnection)
+            transport.write(refusal(hint.status_code, str(error), *hint.headers))
+            transport.close()
+            return
+        except UnicodeError:
+            cause = "the Host, Connection or Sec-WebSocket field of a websocket is not valid ASCII"
+            transport.write(refusal(400, cause))
             transport.close()
             return
         exchange = Websocket(self, request, self._peer, secure=self._secure)
         exchange.common_name = self._site.common_name(transport)
-        self._task = self._site.run(self._site.serve_http(exchange))
+        self._task = self._site.run(self, self._site.serve_http(exchange))
         self._task.add_done_callback(self._done)
 
+    @contained
     def _done(self, task: asyncio.Task[None]) -> None:
-        if task.cancelled() or task.exception() is not None:
+        if task.cancelled():
             self._transport.close()
 
+    def accept(self, subprotocol: str | None) -> None:
+        self.send(events.AcceptConnection(subprotocol=subprotocol))
+        early, self._early = self._early, None
+        if early:
+            self.data_received(early)
+
     def data_received(self, data: bytes) -> None:
+        if self._early is not None:
+            self._early += data
+            self._transport.pause_reading()
+            return
         try:
             self._socket.receive_data(data)
         except ProtocolError:
@@ -251,10 +272,12 @@ class WebsocketProtocol(asyncio.Protocol):
     def close(self) -> None:
         self._transport.close()
 
+    @contained
     def pause_writing(self) -> None:
         self._writable = asyncio.get_running_loop().create_future()
         self._transport.pause_reading()  # each ping would add a pong to the full buffer
 
+    @contained
     def resume_writing(self) -> None:
         writable, self._writable = self._writable, None
         _wake(writable)
@@ -273,10 +296,10 @@ class WebsocketProtocol(asyncio.Protocol):
         return False
 
     def connection_lost(self, error: Exception | None) -> None:
+        self._listener.closed(self)
         self.resume_writing()
         if self._task is not None:
             self._task.cancel()
-        self._listener.closed(self)
 
     @property
     def idle(self) -> bool:

@@ -35,6 +35,7 @@ class _SingleDuplex:
 
     def __init__(self, target: Target, exchange: ShortExchange, message: bytes) -> None:
         self.peer = exchange.peer
+        self.abort = exchange.connection.abort
         self.on_change: Callable[[], None] = nothing
         self.closed = self.full = False
         self._target = target

@@ -138,6 +138,7 @@ class JsonStream:
         self._converter = converter
         self._unread = unread
         self.peer = exchange.peer
+        self.abort = exchange.abort
         self._response = response
         self._exchange = exchange
         self._requests = requests
@@ -205,11 +206,14 @@ class JsonStream:
 
     async def _write(self, lines: Sequence[Line]) -> None:
         """Write each line as an HTTP chunk of its own: etcd3gw parses a chunk as one document."""
-        await self._start(200, OK_HEADERS)
         unread = [self._unread.add(self._exchange, line.text, is_line=True) for line in lines]
         try:
+            await self._start(200, OK_HEADERS)
             for line in lines:
                 await self._exchange.write(line.text)
+        except Exception:  # an error line cannot follow a part of a line
+            self._exchange.abort()
+            raise
         finally:
             for response in unread:
                 self._unread.discard(response)

@@ -7,14 +7,13 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from google.protobuf.message import DecodeError
-
 from kvstore.api.errors import EtcdError, Status
 from kvstore.api.rpcs import Rpc
 from kvstore.pb.rpc_pb2 import RangeRequest
 from kvstore.server.client_port.calls import Plan
 from kvstore.server.client_port.exchange import Exchange, ShortExchange
 from kvstore.server.client_port.router import GrpcRouter
+from kvstore.server.containment import Owner
 from kvstore.server.gateway.convert import (
     INLINE_RESPONSE_BYTES,
     STEP_BYTES,
@@ -46,7 +45,7 @@ def start_unary(target: Target, plan: Plan, exchange: ShortExchange, body: bytes
 class UnaryCall:
     """One call. For the router, it is the `Caller`."""
 
-    __slots__ = ("_exchange", "_message", "_response", "_target", "peer", "streams")
+    __slots__ = ("_connection", "_exchange", "_message", "_response", "_target", "peer", "streams")
 
     def __init__(self, target: Target, peer: str, message: bytes) -> None:
         self.peer = peer
@@ -55,27 +54,27 @@ class UnaryCall:
         self._message = message
         self._response: bytes | None = None
         self._exchange: ShortExchange
+        self._connection: Owner
 
     def start(self, plan: Plan, exchange: ShortExchange) -> None:
         self._exchange = exchange
+        self._connection = exchange.connection
         exchange.work = self
         self._target.router.call(plan, self, 0, b"", self._message)
 
     def send_response(self, number: int, message: bytes) -> None:
         exchange = self._release()
         if len(message) <= INLINE_RESPONSE_BYTES:
-            try:
-                body = short_response(self._target.rpc.response, message)
-            except DecodeError:
-                pass  # this must not reach the service; the task reports it
-            else:
-                exchange.reply(200, OK_HEADERS, body)
-                return
+            exchange.reply(200, OK_HEADERS, short_response(self._target.rpc.response, message))
+            return
         self._response = message
         exchange.continue_with(self.answer)
 
     def refuse(self, number: int, status: Status) -> None:
         self._release().reply(*error_response(status))
+
+    def abort(self) -> None:
+        self._connection.abort()
 
     def cancel(self) -> None:
         for call in self.streams.values():

@@ -63,6 +63,9 @@ class JsonUpload(Upload):
         if self.granted == self.size:
             self._exchange.expect(self.size - len(self.data))
 
+    def abort(self) -> None:
+        self._exchange.abort()
+
     def refuse(self) -> None:
         """Make `read` fail for lack of memory. A body that is fully read is still served."""
         self._refused = True
@@ -84,6 +87,10 @@ class _Source:
     def refuse_upload(self, upload: Upload) -> None:
         self.uploads[upload].refuse()
         self.release(upload)
+
+    def abort(self) -> None:
+        for upload in list(self.uploads.values()):
+            upload.abort()
 
     def newest(self) -> Upload:
         return next(reversed(self.uploads))

@@ -9,6 +9,7 @@ the application (`requests`), it is being served (`streams`), or it is closed. C
 forgotten, unless the server has reset them: their client may still be sending (`_ignored`).
 """
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -42,6 +43,7 @@ from kvstore.server.http2.sending import (
     STREAM_WINDOW,
     Sender,
     Stream,
+    nothing,
 )
 from kvstore.server.http2.upload_memory import UploadMemory, without_services
 from kvstore.server.http2.uploads import Body, Section
@@ -85,6 +87,7 @@ class Connection(Sender):
     """One client's connection.
 
     Attributes:
+        abort: ends the connection at once, without sending anything more.
         requests: id -> (section, body), to be taken with `take_requests`. The body is complete, or
             a `Stream` if the application has asked for one.
         busy: whether `receive` has left complete frames for the next call.
@@ -112,6 +115,7 @@ class Connection(Sender):
         "_unreturned_credit",
         "_upload_memory",
         "_waiting",
+        "abort",
         "announces_unlimited",
         "busy",
         "drain_pending",
@@ -140,6 +144,7 @@ class Connection(Sender):
         self.requests: dict[int, tuple[Section, bytes | Stream]] = {}
         self.busy = self.over = self.drain_pending = self.announces_unlimited = False
         self.failure: ConnectionFailure | None = None
+        self.abort: Callable[[], object] = nothing
         self.limiter = ControlFrameLimiter(ping_s)
         self._heads = heads
         self._upload_memory = upload_memory or without_services()

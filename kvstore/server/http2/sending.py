@@ -364,8 +364,12 @@ class Stream:
 
     def respond(self, block: bytes) -> None:
         """Send the header section of the response."""
-        if not self.closed:
-            self._connection.section(self.id, block, last=False)
+        try:
+            if not self.closed:
+                self._connection.section(self.id, block, last=False)
+        except Exception:  # an error status would be sent as trailers
+            self._connection.abort()
+            raise
 
     def write(self, data: bytes | memoryview) -> bool:
         """Send a part of the body. Returns False if it is queued: then wait for `on_change`."""
@@ -381,10 +385,10 @@ class Stream:
             and size <= connection.window
             and connection._sent < connection.batch_bytes
         ):
+            connection.emit(head(size, DATA, 0, self.id), data)
             self.window -= size
             connection.window -= size
             connection._sent += size
-            connection.emit(head(size, DATA, 0, self.id), data)
             return True
         connection.waiting_bytes += size
         self._enqueue(memoryview(data))
@@ -398,10 +402,14 @@ class Stream:
             self._enqueue(producer)
 
     def _enqueue(self, part: memoryview | Producer) -> None:
-        self.queue.append(part)
-        if self.window > 0:
-            self._connection._ready[self.id] = self
-            self._connection.push()
+        try:
+            self.queue.append(part)
+            if self.window > 0:
+                self._connection._ready[self.id] = self
+                self._connection.push()
+        except Exception:  # an error status could wait forever behind the queue
+            self._connection.abort()
+            raise
 
     @property
     def room(self) -> int:

@@ -22,6 +22,7 @@ from collections import Counter, OrderedDict
 from collections.abc import Callable
 from typing import Final
 
+from kvstore.server.containment import contain
 from kvstore.server.http2.sending import STREAM_WINDOW
 from kvstore.server.http2.uploads import Account, Queue, Source, Upload
 
@@ -205,7 +206,7 @@ class UploadMemory:
         if lane is not None:
             lane.admitted[upload] = self._polls
         self._count(upload, 1)
-        upload.connection.widen(upload, increment)
+        contain(upload.connection, upload.connection.widen, upload, increment)
 
     def _refuse_one(self) -> None:
         self.refused += 1
@@ -224,29 +225,31 @@ class UploadMemory:
             upload = self._complete.take_next()
             assert upload is not None
             self._handed_over_bytes += upload.size
-            self._callbacks[upload]()
+            contain(upload.connection, self._callbacks[upload])
         self._poll_later()
 
     def _poll_later(self) -> None:
         if self._polling:
             return
         if self._handed_over_bytes or self._complete or self._slow.queue or self._fast.queue:
-            self._polling = True
             self._later(POLL_S, self._poll)
+            self._polling = True
         else:
             self._progress.clear()
 
     def _poll(self) -> None:
         self._polls += 1
         self._handed_over_bytes = 0
-        self._hand_over()
-        if self._polls % STALL_POLLS == 0:
-            for lane in self._lanes:
-                if lane.queue:
-                    self._drop_stalled(lane)
-            self._progress.clear()
-        self._polling = False
-        self._admit()
+        try:
+            self._hand_over()
+            if self._polls % STALL_POLLS == 0:
+                for lane in self._lanes:
+                    if lane.queue:
+                        self._drop_stalled(lane)
+                self._progress.clear()
+        finally:  # the uploads of all connections depend on the next poll
+            self._polling = False
+            self._admit()
 
     def _drop_stalled(self, lane: _Lane) -> None:
         """Free the slots of stalled connections. Single streams may pause just from a slow link."""

@@ -28,6 +28,10 @@ class Source(Protocol):
     def newest(self) -> Upload:
         """Return the newest upload. There must be at least one."""
 
+    @property
+    def abort(self) -> Callable[[], object]:
+        """Ends the connection (`containment.Owner`)."""
+
 
 @dataclass(slots=True, eq=False)
 class Upload:
@@ -102,11 +106,13 @@ class Queue:
         self._by_connection.setdefault(upload.connection, OrderedDict())[upload] = None
 
     def remove(self, upload: Upload) -> Upload:
-        upload.queue = None
-        uploads = self._by_connection[upload.connection]
-        del self._all[upload], uploads[upload]
+        """Remove an upload. If a failure interrupts this, its connection's end repeats it."""
+        self._all.pop(upload, None)
+        uploads = self._by_connection.setdefault(upload.connection, OrderedDict())
+        uploads.pop(upload, None)
         if not uploads:
             del self._by_connection[upload.connection]
+        upload.queue = None
         return upload
 
     def take_next(self, eligible: Callable[[Source], bool] | None = None) -> Upload | None:

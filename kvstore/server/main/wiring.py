@@ -9,6 +9,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from functools import partial
 from typing import TYPE_CHECKING
 
 from kvstore.server.main.activity import ClientActivity
@@ -73,7 +74,8 @@ def connect(parts: Parts, server: Server) -> None:
     users_changed()  # the stored data may have authentication on
 
     member.machine.publish = Pacer(hub, parts.loop.time, driver.later, member.publish_soon).fan_out
-    hub.on_behind = Wakeup(parts.scheduler, Work.WATCHES, hub.catch_up).later
+    catch_up = partial(driver.enter, hub.catch_up)
+    hub.on_behind = Wakeup(parts.scheduler, Work.WATCHES, catch_up).later
 
     snapshots.core = parts.core
     snapshots.thread = parts.thread

@@ -6,19 +6,17 @@ request and send its Raft messages, or send a write's response and its watch eve
 """
 
 import asyncio
-import logging
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
+from kvstore.server.containment import Owner, contain, report
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
 PING_ACK_DELAY_S: Final = 0.01
 """Longest delay of a PING's acknowledgement. Go's gRPC sends a PING and a window update for each
 response, unless its last PING is unacknowledged. So the delay avoids most of these frames."""
-
-log = logging.getLogger(__name__)
 
 
 class Flushable(Protocol):
@@ -45,7 +43,7 @@ class WriteCoalescer:
         self.scheduler = scheduler or Scheduler()
         self._loop = loop
         self._unflushed: list[Flushable] = []
-        self._lazy: dict[Callable[[], None], None] = {}
+        self._lazy: dict[Callable[[], None], Owner] = {}
         self._coalescing = False
         self._queued: deque[Callable[[], object]] = deque()
 
@@ -61,16 +59,16 @@ class WriteCoalescer:
             self._loop.call_soon(self.flush)
         self._unflushed.append(protocol)
 
-    def lazily(self, send: Callable[[], None]) -> None:
+    def lazily(self, owner: Owner, send: Callable[[], None]) -> None:
         """Call `send` within `PING_ACK_DELAY_S`, batched with other delayed output."""
         if not self._lazy:
             self._loop.call_later(PING_ACK_DELAY_S, self.run, self._send_lazy)
-        self._lazy[send] = None
+        self._lazy[send] = owner
 
     def _send_lazy(self) -> None:
         lazy, self._lazy = self._lazy, {}
-        for send in lazy:
-            send()
+        for send, owner in lazy.items():
+            contain(owner, send)
 
     def run(self, work: Callable[[], object]) -> None:
         """Call `work`, then flush all connections to which it has written."""
@@ -83,7 +81,10 @@ class WriteCoalescer:
         try:
             work()
             while queued and self.scheduler.is_idle():
-                queued.popleft()()
+                try:
+                    queued.popleft()()
+                except Exception as error:  # the caller of `run` is not to blame
+                    report(error)
         finally:
             self._coalescing = False
             while queued:
@@ -94,18 +95,13 @@ class WriteCoalescer:
     def flush(self) -> None:
         unflushed, self._unflushed = self._unflushed, []
         for protocol in unflushed:
-            _run_or_abort(protocol, protocol.flush)
+            contain(protocol, protocol.flush)
 
     def defer(self, protocol: Flushable, *, busy: bool, work: Work = Work.REQUESTS) -> None:
         """Resume a connection in a later time slice. `busy`: it has just used up a slice."""
-        self.scheduler.submit(work, partial(_run_or_abort, protocol, protocol.go_on), served=busy)
+        self.scheduler.submit(work, partial(_go_on, protocol), served=busy)
 
 
-def _run_or_abort(protocol: Flushable, step: Callable[[], None]) -> bool:
-    """Run one step of a connection as a scheduler job. An exception aborts only that connection."""
-    try:
-        step()
-    except Exception:
-        log.exception("a connection has failed")
-        protocol.abort()
+def _go_on(protocol: Flushable) -> bool:
+    contain(protocol, protocol.go_on)
     return False

@@ -1,4 +1,8 @@
-"""Shared by all services: access to the member core, and futures for its responses."""
+"""Shared by all services: access to the member core, and futures for its responses.
+
+The core calls its callbacks in the middle of its own work, where an exception is fatal. So each
+callback is bound to `contain`, with the call or the future that waits for it.
+"""
 
 import asyncio
 import contextlib
@@ -20,6 +24,7 @@ from kvstore.api.errors import (
 )
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.client_port.calls import Call, Timing
+from kvstore.server.containment import contain
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.membership.cluster import Cluster
 from kvstore.server.mvcc.store import Store
@@ -128,13 +133,13 @@ class Core:
         if not self.member.failover.is_under_way:
             return None
         future: asyncio.Future[None] = self.loop.create_future()
-        self.member.failover.wait(partial(_resolve_read, future, None))
+        self.member.failover.wait(_callback(_resolve_read, future, None))
         return future
 
     def no_space(self) -> asyncio.Future[bytes]:
         """Answer a write that exceeds the quota: NO_SPACE, once the alarm is raised (MNT-15)."""
         future: asyncio.Future[bytes] = self.loop.create_future()
-        self.member.quota.alarm(partial(_resolve, future, NO_SPACE))
+        self.member.quota.alarm(_callback(_resolve, future, NO_SPACE))
         return future
 
     def propose_call(self, call: Call, kind: Kind, caller: Identity | None = None) -> int:
@@ -149,7 +154,8 @@ class Core:
             kind, body = Kind.AS_USER, encode_as(caller, kind, body)
         elif self.callers.on or call.common_name:
             kind, body = self._with_caller(kind, body, call)
-        return self.member.propose(kind, body, call.reply, call.is_over)
+        call.proposed = True
+        return self.member.propose(kind, body, partial(contain, call, call.reply), call.is_over)
 
     def _with_caller(self, kind: Kind, body: bytes, call: Call | None) -> tuple[Kind, bytes]:
         """Wrap an entry with the caller's identity. Without a call, the caller is the server.
@@ -181,10 +187,12 @@ class Core:
         future: asyncio.Future[bytes] = self.loop.create_future()
         timing = self.timings[kind]
         kind, body = self._with_caller(kind, body, call)
+        if call is not None:
+            call.proposed = True
         self.member.propose(
             kind,
             body,
-            partial(_resolve_timed, future, timing, perf_counter()),
+            _callback(_resolve_timed, future, timing, perf_counter()),
             future.done,
         )
         return future
@@ -206,19 +214,21 @@ class Core:
 
         def done(result: Result) -> None:
             if not isinstance(result, bytes) and result in _INDEFINITE:
-                self.member.listen(request_id, partial(_resolve, outcome))
+                self.member.listen(request_id, _callback(_resolve, outcome))
                 outcome.add_done_callback(lambda _: self.member.forget(request_id))
             else:
                 _resolve(outcome, result)
             respond(result)
 
-        request_id = self.member.propose(kind, body, done, response.done)
+        call.proposed = True
+        callback = partial(contain, _Awaited(response, outcome), done)
+        request_id = self.member.propose(kind, body, callback, response.done)
         return response, outcome
 
     def renew(self, lease_ids: Sequence[int]) -> asyncio.Future[list[int]]:
         """Renew leases as leader; the future yields the results of `Lessor.renew`."""
         future: asyncio.Future[list[int]] = self.loop.create_future()
-        self.leases.renew(lease_ids, partial(_resolve_renewals, future))
+        self.leases.renew(lease_ids, _callback(_resolve_renewals, future))
         return future
 
     async def change(
@@ -239,8 +249,9 @@ class Core:
             await self.read_index_with_retry()
         if call is not None:
             self.callers.check(call, request)
+            call.proposed = True
         future: asyncio.Future[bytes] = self.loop.create_future()
-        request_id = self.member.propose_change(kind, body, partial(_resolve, future))
+        request_id = self.member.propose_change(kind, body, _callback(_resolve, future))
         try:
             return await future
         finally:
@@ -250,25 +261,25 @@ class Core:
     def compacted(self) -> asyncio.Future[bytes]:
         """Return a future that is done once no physical compaction is running here (CMP-07)."""
         future: asyncio.Future[bytes] = self.loop.create_future()
-        self.member.wait_compacted(partial(_resolve, future))
+        self.member.wait_compacted(_callback(_resolve, future))
         return future
 
     def between_entries[T](self, read: Callable[[], T]) -> asyncio.Future[T]:
         """Call `read` as soon as no entry is half applied. The future yields its outcome."""
         future: asyncio.Future[T] = self.loop.create_future()
-        self.member.machine.between_entries(partial(_resolve_with, future, read))
+        self.member.machine.between_entries(_callback(_resolve_with, future, read))
         return future
 
     def read_index(self) -> asyncio.Future[None]:
         """Return a future that is done once a linearizable read may be served locally (RFT-01)."""
         future: asyncio.Future[None] = self.loop.create_future()
-        self.member.read_index(partial(_resolve_read, future))
+        self.member.read_index(_callback(_resolve_read, future))
         return future
 
     def local_read(self) -> asyncio.Future[None]:
         """Return a future that is done once a serializable read or a new watch may be served."""
         future: asyncio.Future[None] = self.loop.create_future()
-        self.member.local_reads.add(partial(_resolve_read, future))
+        self.member.local_reads.add(_callback(_resolve_read, future))
         return future
 
     async def read_index_with_retry(self) -> None:
@@ -282,6 +293,27 @@ class Core:
             except EtcdError as error:
                 if error.status != TIMEOUT:
                     raise
+
+
+class _Awaited:
+    """The futures that a callback should resolve (`containment.Owner`)."""
+
+    __slots__ = ("_futures",)
+
+    def __init__(self, *futures: asyncio.Future[Any]) -> None:
+        self._futures = futures
+
+    def abort(self) -> None:
+        for future in self._futures:
+            if not future.done():
+                future.set_exception(RuntimeError("the member's response was lost"))
+
+
+def _callback(
+    resolve: Callable[..., None], future: asyncio.Future[Any], *arguments: object
+) -> Callable[..., None]:
+    """Bind a function that resolves a future. If the function fails, so does the future."""
+    return partial(contain, _Awaited(future), resolve, future, *arguments)
 
 
 def _resolve_timed(

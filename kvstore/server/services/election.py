@@ -6,6 +6,7 @@ loses the election when the key is deleted (CON-14).
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 from kvstore.api.errors import (
     ELECTION_MISSING_LEADER,
@@ -16,6 +17,7 @@ from kvstore.api.errors import (
 from kvstore.pb import election_pb2, kv_pb2, rpc_pb2
 from kvstore.server.client_port.calls import Call
 from kvstore.server.client_port.requests import single_request
+from kvstore.server.containment import contain
 from kvstore.server.mvcc.creation import created, first_created_steps
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.services.core import Core
@@ -145,7 +147,7 @@ class ElectionService:
             except EtcdError as error:
                 call.end(error.status)
 
-        with core.callers.rechecking(recheck):
+        with core.callers.rechecking(partial(contain, call, recheck)):
             await self._send_leaders(call, request.name, send)
 
     async def _send_leaders(self, call: Call, name: bytes, send: Send) -> None:

@@ -52,6 +52,10 @@ class Lanes[Item]:
             clients.move_to_end(client)
         return False
 
+    def first(self) -> Item:
+        """Return the item that `pop` would. The queue must not be empty."""
+        return next(iter(next(iter(self.clients.values()))))
+
     def pop(self) -> Item:
         """Remove and return the first item of the next lane. The queue must not be empty."""
         client, lane = self.clients.popitem(last=False)

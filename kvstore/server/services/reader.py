@@ -19,6 +19,7 @@ from typing import Any, Final
 from kvstore.api.errors import LEADER_CHANGED, REQUEST_TOO_MANY_REQUESTS, EtcdError
 from kvstore.server.client_port.calls import Call
 from kvstore.server.client_port.unread import UnreadResponses
+from kvstore.server.containment import contain
 from kvstore.server.cycles import drop_traceback
 from kvstore.server.mvcc.steps import Steps, in_one_slice
 from kvstore.server.scheduling.scheduler import Scheduler, Wakeup, Work
@@ -56,6 +57,13 @@ class Read:
     @property
     def client(self) -> str:
         return INTERNAL_CLIENT if self.call is None else self.call.client
+
+    def abort(self) -> None:
+        """End the read after a bug in its callbacks (`containment.Owner`)."""
+        if self.call is not None:
+            self.call.abort()
+        elif not self.is_cancelled():
+            self.failed(RuntimeError("the read has failed"))
 
 
 class Reader:
@@ -182,13 +190,16 @@ class Reader:
         """Begin a read of the next client."""
         if not self._new.clients:
             return False
-        self._begin(self._new.pop())
+        contain(self._new.first(), self._begin_first, self._new)
         return True
+
+    def _begin_first(self, lanes: Lanes[Read]) -> None:
+        self._begin(lanes.pop(), waited=lanes is self._awaiting_slot)
 
     def _continue_next(self) -> bool:
         """Start a long read in a free slot, or run the next slice of a running read."""
         if self._choose_waiting():
-            self._begin(self._awaiting_slot.pop(), waited=True)
+            contain(self._awaiting_slot.first(), self._begin_first, self._awaiting_slot)
             return True
         if not self._running:
             return self._poll_later()
@@ -196,7 +207,7 @@ class Reader:
         if installs != self.installs:
             steps.close()
             steps = in_one_slice(_data_replaced)
-        if self._slice(read, steps):
+        if contain(read, self._slice, read, steps):
             self._running.rotate(-1)
         else:
             self._running.popleft()

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from kvstore.api.errors import TIMEOUT, EtcdError, Status
+from kvstore.server.containment import contain, contained
 from kvstore.server.http2.sending import nothing
 from kvstore.server.lease.lessor import RENEW_EXPIRED
 from kvstore.server.services.core import Core
@@ -57,9 +58,9 @@ class Renewal:
 
     def end(self, error: Exception | None = None) -> None:
         """Pass the result to `done`, unless the client has gone."""
-        done, self.done = self.done, None
-        if done is not None:
-            done(error or self)
+        if self.done is not None:
+            self.done(error or self)
+            self.done = None
 
     def missing(self) -> list[int]:
         """Return the positions of the leases without a response."""
@@ -102,9 +103,20 @@ class Renewals:
             if renewal.done is not None:
                 self._waiting[renewal] = None
         if self._waiting and self._call is None and not self._scheduled:
-            self._scheduled = True
             self._core.soon(self._send_batch)
+            self._scheduled = True
 
+    def abort(self) -> None:
+        """Fail the renewals under way after a bug, and start afresh (`containment.Owner`)."""
+        asked = [] if self._call is None else self._call.asked
+        renewals = [*self._waiting, *(renewal for renewal, _ in asked)]
+        self._waiting = {}
+        self._call = None
+        self._scheduled = self._polling = False
+        for renewal in renewals:
+            renewal.end(RuntimeError("the renewal has failed"))
+
+    @contained
     def _send_batch(self) -> None:
         """Send one batch of waiting renewals to the leader, which may be this member."""
         self._scheduled = False
@@ -115,8 +127,8 @@ class Renewals:
         call = self._call = _Call(core.member.raft.leader)
         while self._waiting and len(ids) < CALL_RENEWALS:
             renewal = next(iter(self._waiting))
-            del self._waiting[renewal]
             call.asked.append((renewal, missing := renewal.missing()))
+            del self._waiting[renewal]
             ids += map(renewal.ids.__getitem__, missing)
         if not self._polling:
             self._polling = True
@@ -134,6 +146,7 @@ class Renewals:
             except ConnectionError as error:
                 done(error)
 
+    @contained
     def _poll(self) -> None:
         """Abandon a call that is late or whose leader was replaced: that leader may be paused."""
         core = self._core
@@ -146,11 +159,13 @@ class Renewals:
             call.cancel()
             self._answered(call, None)
 
+    @contained
     def _renewed(self, call: _Call, result: list[int] | Status) -> None:
         """Handle the result of a local renewal, after the member's current event."""
         outcome = EtcdError(result) if isinstance(result, Status) else result
         self._core.soon(partial(self._answered, call, None if result is TIMEOUT else outcome))
 
+    @contained
     def _replied(self, call: _Call, count: int, reply: bytes | Exception) -> None:
         if isinstance(reply, Exception):
             self._answered(call, None if isinstance(reply, ConnectionError) else reply)
@@ -159,11 +174,11 @@ class Renewals:
         else:
             self._answered(call, ValueError(f"{len(reply)} bytes answer {count} renewals"))
 
+    @contained
     def _answered(self, call: _Call, outcome: Sequence[int] | Exception | None) -> None:
         """End the renewals that are complete or have failed. The others keep waiting."""
         if call is not self._call:  # `_poll` has abandoned this call
             return
-        self._call = None
         core = self._core
         if isinstance(outcome, EtcdError) and outcome.status in RETRYABLE:
             outcome = None
@@ -184,7 +199,8 @@ class Renewals:
                 else:
                     retries.append(renewal)
             if retries:
-                core.loop.call_later(RETRY_S, self._enqueue, retries)
+                core.loop.call_later(RETRY_S, contain, self, self._enqueue, retries)
+        self._call = None
         self._enqueue(())
 
     # The leader's side.

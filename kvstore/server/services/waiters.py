@@ -34,6 +34,7 @@ from kvstore.api.errors import STOPPED, Code, EtcdError
 from kvstore.pb import kv_pb2, rpc_pb2
 from kvstore.server.apply.quota import txn_cost
 from kvstore.server.client_port.calls import Call
+from kvstore.server.containment import contain
 from kvstore.server.mvcc.creation import created, last_created_before_steps, modified
 from kvstore.server.mvcc.keyvalue import length_delimited
 from kvstore.server.node.request import Kind
@@ -203,7 +204,8 @@ class Waiters:
         if core.member.quota.exceeded(txn_cost(request)):
             await core.no_space()
         response, waiter.outcome = core.follow(Kind.TXN, request.SerializeToString(), waiter.call)
-        waiter.outcome.add_done_callback(partial(_record_write, waiter.key_state, before))
+        record = partial(contain, waiter.call, _record_write, waiter.key_state, before)
+        waiter.outcome.add_done_callback(record)
         try:
             return rpc_pb2.TxnResponse.FromString(await response)
         finally:

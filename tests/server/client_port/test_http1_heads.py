@@ -92,3 +92,18 @@ def test_only_so_many_sections_are_kept(monkeypatch):
 def test_a_websocket_without_a_host_is_refused():
     with pytest.raises(h11.RemoteProtocolError):
         RequestHeads().of(b"GET / HTTP/1.0\r\nUpgrade: websocket\r\n\r\n", secure=False)
+
+
+@pytest.mark.parametrize(
+    ("target", "path", "query"),
+    [
+        (b"HTTP://a/version", "/version", ""),
+        (b"https://a:1/version?x=1", "/version", "x=1"),
+        (b"http://a?x=/version", "/", "x=/version"),
+        (b"http://a", "/", ""),
+        (b"/http://a/version", "/http://a/version", ""),
+    ],
+)
+def test_a_target_may_be_a_whole_url(target, path, query):
+    head, _ = RequestHeads().of(b"GET %b HTTP/1.1\r\nHost: a\r\n\r\n" % target, secure=False)
+    assert (head.path, head.query) == (path, query)

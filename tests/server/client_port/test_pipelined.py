@@ -133,6 +133,7 @@ def test_other_tasks_run_between_the_batches_of_a_pipe():
 
     class Pipe:
         peer = ""
+        abort = None
 
         async def receive(self):
             return left.pop(0) if left else None

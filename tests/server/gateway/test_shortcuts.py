@@ -32,9 +32,9 @@ def server(monkeypatch):
         else:
             batch.reply([LeaseKeepAliveResponse(ID=each).SerializeToString() for each in ids])
 
-    def run(work):
+    def run(owner, work):
         server.tasks += 1
-        return run_uncounted(work)
+        return run_uncounted(owner, work)
 
     server = Running()
     server.tasks = 0

@@ -223,3 +223,18 @@ def test_the_loop_reports_input_but_not_timers():
 
     with asyncio.Runner(loop_factory=EventLoop) as runner:
         runner.run(scenario())
+
+
+def test_a_job_for_many_clients_goes_on_after_an_exception_but_not_after_two_in_a_row():
+    processor, steps = Processor(), [KeyError, None, KeyError, KeyError, None]
+
+    def job():
+        if error := steps.pop(0):
+            raise error
+        return True
+
+    Wakeup(processor.scheduler, Work.READS, job).later()
+    for _ in range(3):
+        with pytest.raises(KeyError):
+            processor.iterate()
+    assert (steps, processor.due) == ([None], [])

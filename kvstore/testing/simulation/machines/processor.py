@@ -170,7 +170,7 @@ class Processor:
         self._node.count(_DEFERRED_COUNTERS[work])
         submit(work, partial(self._job, job) if work >= Work.WATCHES else job, **options)
 
-    def _job(self, job: Job) -> bool:
+    def _job(self, job: Job) -> bool | None:
         more = job()
         self._spend()
         return more

@@ -45,6 +45,7 @@ class MemberEnd:
     receive: Callable[[], Awaitable[bytes | None]]
     ready: Callable[[int], list[bytes]]
     send: Callable[[Sequence[bytes]], Awaitable[None]]
+    abort: Callable[[], None]
     peer: str = "client:0"
 
     def push(self, pieces: Sequence[bytes]) -> Awaitable[None]:
@@ -241,7 +242,7 @@ class Exchange(ResponseReader):
 
     async def _run(self) -> None:
         assert self._plan is not None
-        pipe = MemberEnd(self.receive, self.ready, self.respond)
+        pipe = MemberEnd(self.receive, self.ready, self.respond, self.abort)
         status = await self._node.parts.router.run(self._plan, pipe, self._timeout)
         await self._wait_for_window()
         self._respond((), status)
@@ -296,6 +297,11 @@ class Exchange(ResponseReader):
         self.streams.clear()
         self._respond((), status)
         self._finish()
+
+    def abort(self) -> None:
+        """Break the call's connection. Part of the `Caller` interface."""
+        self._reset()
+        self._send_to_client(self._lost)
 
     def _finish(self) -> None:
         if self.work is not None and not self.work.done():
