@@ -90,7 +90,6 @@ class RpcStream(AsyncStream):
         self.peer = connection.peer
         self.common_name = connection.common_name
         self.abort = connection.abort
-        self._started = False
         self._splitter = Splitter(limit, encoding)
 
     async def receive(self) -> bytes | None:
@@ -125,8 +124,7 @@ class RpcStream(AsyncStream):
         return self.stream.room
 
     def _start(self) -> None:
-        if not self._started:
-            self._started = True
+        if not self.stream.responded:
             self.stream.respond(RESPONSE_HEADERS)
 
     async def send(self, messages: Sequence[bytes]) -> None:
@@ -139,13 +137,13 @@ class RpcStream(AsyncStream):
             await self.write_parts(framed(messages))
 
     def end(self, status: Status) -> None:
-        self.finish(_last_section(status, started=self._started))
+        self.finish(_last_section(status, started=self.stream.responded))
 
 
 class RpcDuplex:
     """A streaming call that is served by callbacks (`pipelined.Duplex`)."""
 
-    __slots__ = ("_connection", "_splitter", "_started", "_stream", "on_change", "peer")
+    __slots__ = ("_connection", "_splitter", "_stream", "on_change", "peer")
 
     def __init__(
         self, connection: GrpcConnection, stream: Stream, limit: int, encoding: bytes
@@ -155,7 +153,6 @@ class RpcDuplex:
         self._connection = connection
         self._stream = stream
         self._splitter = Splitter(limit, encoding)
-        self._started = False
         stream.on_change = self._changed
 
     def _changed(self) -> None:
@@ -192,15 +189,14 @@ class RpcDuplex:
         return [first, *splitter.next_batch(most - 1)] if splitter.pending else [first]
 
     def write(self, responses: bytes) -> None:
-        if not self._started:
-            self._started = True
+        if not self._stream.responded:
             self._stream.respond(RESPONSE_HEADERS)
         self._stream.write(responses)
 
     def end(self, status: Status) -> None:
         self._stream.on_change = nothing
         if not self._stream.closed:
-            self._stream.finish(_last_section(status, started=self._started))
+            self._stream.finish(_last_section(status, started=self._stream.responded))
 
 
 def _last_section(status: Status, *, started: bool) -> bytes:

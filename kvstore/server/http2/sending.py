@@ -263,6 +263,7 @@ class Stream:
         head: the request's header section.
         varied: the value of the header field that varies between calls (see `hpack.Decoder`).
         ended: whether the whole request has arrived.
+        responded: whether the response has begun.
         closed: whether the stream is finished, reset or disconnected. Nothing is sent any more.
         on_change: called when data arrives, when the queue has drained, and when `closed` is set.
         window: the client's flow-control window for this stream, bytes.
@@ -286,6 +287,7 @@ class Stream:
         "moved_at",
         "on_change",
         "queue",
+        "responded",
         "varied",
         "window",
     )
@@ -303,7 +305,7 @@ class Stream:
         self.head = head
         self.varied = varied
         self.ended = ended
-        self.closed = False
+        self.closed = self.responded = False
         self.kept = self._moved_bytes = 0
         self.moved_at = 0.0
         self.on_change: Callable[[], None] = nothing
@@ -367,7 +369,8 @@ class Stream:
         try:
             if not self.closed:
                 self._connection.section(self.id, block, last=False)
-        except Exception:  # an error status would be sent as trailers
+            self.responded = True
+        except Exception:  # it is unknown whether an error status needs a header section
             self._connection.abort()
             raise
 

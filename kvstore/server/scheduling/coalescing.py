@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from kvstore.server.containment import Owner, contain, report
+from kvstore.server.containment import Owner, abort_after, contain, report
 from kvstore.server.scheduling.scheduler import Scheduler, Work
 
 PING_ACK_DELAY_S: Final = 0.01
@@ -95,7 +95,10 @@ class WriteCoalescer:
     def flush(self) -> None:
         unflushed, self._unflushed = self._unflushed, []
         for protocol in unflushed:
-            contain(protocol, protocol.flush)
+            try:  # `contain`, inlined for speed
+                protocol.flush()
+            except Exception as error:
+                abort_after(protocol, error)
 
     def defer(self, protocol: Flushable, *, busy: bool, work: Work = Work.REQUESTS) -> None:
         """Resume a connection in a later time slice. `busy`: it has just used up a slice."""
