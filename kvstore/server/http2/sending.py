@@ -388,10 +388,10 @@ class Stream:
             and size <= connection.window
             and connection._sent < connection.batch_bytes
         ):
-            connection.emit(head(size, DATA, 0, self.id), data)
             self.window -= size
             connection.window -= size
             connection._sent += size
+            connection.emit(head(size, DATA, 0, self.id), data)
             return True
         connection.waiting_bytes += size
         self._enqueue(memoryview(data))

@@ -31,16 +31,20 @@ class Lanes[Item]:
         size = request_bytes + CALL_BYTES
         lane = self.clients.get(client)
         if lane is None:
-            lane = self.clients[client] = OrderedDict()
-        lane[item] = size
+            self.clients[client] = OrderedDict({item: size})
+        else:
+            lane[item] = size
         self._bytes += size
 
     def discard(self, client: str, item: Item) -> None:
         lane = self.clients.get(client)
-        if lane is not None:
-            self._bytes -= lane.pop(item, 0)
-            if not lane:
-                del self.clients[client]
+        if lane is None or item not in lane:
+            return
+        self._bytes -= lane[item]
+        if len(lane) == 1:  # a lane is never empty, even if a failure interrupts this
+            del self.clients[client]
+        else:
+            del lane[item]
 
     def advance(self, ready: Callable[[Item], bool]) -> bool:
         """Rotate to the next lane whose first item is ready. Returns False if there is none."""
