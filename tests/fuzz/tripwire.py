@@ -16,7 +16,10 @@ from sys import monitoring
 PROGRAM = (sys.executable, "-P", __file__, "server")
 TOOL = monitoring.DEBUGGER_ID
 LINE = monitoring.events.LINE
-_CANNOT_RAISE = re.compile(r" *(try:|except\b|(return( True| False| None)?|continue|break)$)")
+_CANNOT_RAISE = re.compile(
+    r" *(try:|except\b|(async )?with |(return( True| False| None)?|continue|break)$)"
+)
+"""Lines that are no points. A `with` line also runs before its exit, which no real bug can skip."""
 
 
 class Tripped(Exception):

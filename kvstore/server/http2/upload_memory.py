@@ -238,9 +238,9 @@ class UploadMemory:
             self._progress.clear()
 
     def _poll(self) -> None:
-        self._polls += 1
-        self._handed_over_bytes = 0
         try:
+            self._polls += 1
+            self._handed_over_bytes = 0
             self._hand_over()
             if self._polls % STALL_POLLS == 0:
                 for lane in self._lanes:
