@@ -16,8 +16,6 @@ from pathlib import Path
 from random import Random
 from types import SimpleNamespace
 
-from h2.exceptions import StreamClosedError
-
 from kvstore.cluster.processes.launch import wait_until
 from kvstore.testing import Cluster
 from tests.fuzz import visits
@@ -130,7 +128,7 @@ class Trials:
             keys = bystanders.check_grpc()
             assert set(written) <= set(keys), "a watch has missed a write"
             bystanders.check_json(keys[-1])
-        except (*BROKEN, Refused, StreamClosedError) as error:
+        except (*BROKEN, Refused) as error:
             assert noticed == [], f"a bystander has noticed too: {error!r}"
             noticed.append("bystander")
             bystanders.close()

@@ -15,6 +15,7 @@ from http.client import parse_headers
 import h2.config
 import h2.connection
 import h2.events
+import h2.exceptions
 from wsproto import ConnectionType, WSConnection, events
 
 from kvstore.api.rpcs import find_rpc
@@ -236,7 +237,7 @@ class Websocket(Link):
         return json.loads(event.data)
 
 
-BROKEN = (ConnectionError, ssl.SSLError)
+BROKEN = (ConnectionError, ssl.SSLError, h2.exceptions.StreamClosedError)
 
 
 def _b64(data):
