@@ -17,7 +17,8 @@ PROGRAM = (sys.executable, "-P", __file__, "server")
 TOOL = monitoring.DEBUGGER_ID
 LINE = monitoring.events.LINE
 _CANNOT_RAISE = re.compile(
-    r" *(try:|except\b|(async )?with |(return( True| False| None)?|continue|break)$)"
+    r" *(try:|except\b|(async )?with |(return|continue|break)$"
+    r"|(return|self\.\w+ =) (True|False|None)$)"
 )
 """Lines that are no points. A `with` line also runs before its exit, which no real bug can skip."""
 
