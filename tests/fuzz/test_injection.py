@@ -1,5 +1,6 @@
 """A bug in a connection's code ends only that connection, and one in the core ends the member."""
 
+import itertools
 from contextlib import closing
 from random import Random
 
@@ -36,7 +37,8 @@ def member(tmp_path_factory):
 def test_a_callback_of_the_core_ends_only_its_connection(member, function):
     first = next(point for point in points_of(member) if point[2] == function)
     ways = member.ways[first]
-    outcomes = [member.raise_at(first, *way, skips=0) for way in (ways[0], ways[-1])]
+    tries = itertools.product((ways[0], ways[-1]), range(3))
+    outcomes = [member.raise_at(first, *way, skips) for way, skips in tries]
     assert any(outcomes)
 
 

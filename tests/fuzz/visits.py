@@ -328,7 +328,7 @@ def locks(link):
     held = link.call("v3lockpb.Lock/Lock", name=name, lease=LEASE).key
     with refused_with("deadline exceeded"):
         link.call("v3lockpb.Lock/Lock", name=name, timeout="1m")
-    waiting = link.begin("v3lockpb.Lock/Lock", name=name + b"2")
+    waiting = link.begin("v3lockpb.Lock/Lock", name=name + b"-other")
     link.call("v3lockpb.Lock/Unlock", key=held)
     assert link.next(waiting).key.startswith(name)
 
