@@ -263,6 +263,7 @@ class Stream:
         head: the request's header section.
         varied: the value of the header field that varies between calls (see `hpack.Decoder`).
         ended: whether the whole request has arrived.
+        responded: whether the response has begun.
         closed: whether the stream is finished, reset or disconnected. Nothing is sent any more.
         on_change: called when data arrives, when the queue has drained, and when `closed` is set.
         window: the client's flow-control window for this stream, bytes.
@@ -286,6 +287,7 @@ class Stream:
         "moved_at",
         "on_change",
         "queue",
+        "responded",
         "varied",
         "window",
     )
@@ -303,7 +305,7 @@ class Stream:
         self.head = head
         self.varied = varied
         self.ended = ended
-        self.closed = False
+        self.closed = self.responded = False
         self.kept = self._moved_bytes = 0
         self.moved_at = 0.0
         self.on_change: Callable[[], None] = nothing
@@ -364,8 +366,13 @@ class Stream:
 
     def respond(self, block: bytes) -> None:
         """Send the header section of the response."""
-        if not self.closed:
-            self._connection.section(self.id, block, last=False)
+        try:
+            if not self.closed:
+                self._connection.section(self.id, block, last=False)
+            self.responded = True
+        except Exception:  # it is unknown whether an error status needs a header section
+            self._connection.abort()
+            raise
 
     def write(self, data: bytes | memoryview) -> bool:
         """Send a part of the body. Returns False if it is queued: then wait for `on_change`."""
@@ -398,10 +405,14 @@ class Stream:
             self._enqueue(producer)
 
     def _enqueue(self, part: memoryview | Producer) -> None:
-        self.queue.append(part)
-        if self.window > 0:
-            self._connection._ready[self.id] = self
-            self._connection.push()
+        try:
+            self.queue.append(part)
+            if self.window > 0:
+                self._connection._ready[self.id] = self
+                self._connection.push()
+        except Exception:  # an error status could wait forever behind the queue
+            self._connection.abort()
+            raise
 
     @property
     def room(self) -> int:

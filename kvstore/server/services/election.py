@@ -6,6 +6,7 @@ loses the election when the key is deleted (CON-14).
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import partial
 
 from kvstore.api.errors import (
     ELECTION_MISSING_LEADER,
@@ -16,6 +17,8 @@ from kvstore.api.errors import (
 from kvstore.pb import election_pb2, kv_pb2, rpc_pb2
 from kvstore.server.client_port.calls import Call
 from kvstore.server.client_port.requests import single_request
+from kvstore.server.containment import contain
+from kvstore.server.http2.sending import nothing
 from kvstore.server.mvcc.creation import created, first_created_steps
 from kvstore.server.mvcc.steps import Steps
 from kvstore.server.services.core import Core
@@ -138,7 +141,7 @@ class ElectionService:
         with errors_as_unknown():
             check = callers.check_before_wait(call, *interval_of(request.name))
 
-        def recheck() -> None:
+        def check_again() -> None:
             try:
                 with errors_as_unknown():
                     check()
@@ -148,11 +151,13 @@ class ElectionService:
                 if user := callers.user_of(call):  # a token may be valid only from now on
                     callers.open_calls.file(recheck, user)
 
+        recheck: Callable[[], None] = partial(contain, call, check_again)
         callers.open_calls.file(recheck, callers.user_of(call))
         try:
             await self._send_leaders(call, request.name, send)
         finally:
             callers.open_calls.discard(recheck)
+            recheck = nothing  # breaks a reference cycle
 
     async def _send_leaders(self, call: Call, name: bytes, send: Send) -> None:
         core = self._core

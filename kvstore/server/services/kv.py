@@ -20,6 +20,7 @@ from kvstore.server.apply.simple import SimpleTxn, parse_simple
 from kvstore.server.apply.txn import read_only_response_steps
 from kvstore.server.auth.tokens import Identity
 from kvstore.server.client_port.calls import Call, Timing
+from kvstore.server.containment import contain
 from kvstore.server.histogram import FAST_S
 from kvstore.server.mvcc.keyvalue import long_put, plain_put
 from kvstore.server.mvcc.steps import Steps, join_steps
@@ -84,9 +85,9 @@ class KVService:
     def range(self, call: Call, request: rpc_pb2.RangeRequest) -> None:
         check_range(request)
         if request.serializable:
-            self._core.member.local_reads.add(partial(self._read, call, request))
+            self._core.member.local_reads.add(partial(contain, call, self._read, call, request))
         else:
-            self._core.member.read_index(partial(self._read, call, request))
+            self._core.member.read_index(partial(contain, call, self._read, call, request))
 
     def fast_get(self, call: Call, body: bytes) -> bool:
         """Fast path: serve a get of one key, without parsing the request."""
@@ -98,9 +99,9 @@ class KVService:
             # Identify the caller now, because its token may expire while the get waits.
             if callers.on and callers.grants(call) is None:
                 return False
-            self._core.member.read_index(partial(self._get, call, body[2:end]))
+            self._core.member.read_index(partial(contain, call, self._get, call, body[2:end]))
         elif body[end:] == SERIALIZABLE and not callers.on:
-            self._core.member.local_reads.add(partial(self._get, call, body[2:end]))
+            self._core.member.local_reads.add(partial(contain, call, self._get, call, body[2:end]))
         else:
             return False
         return True
@@ -231,9 +232,9 @@ class KVService:
             self._core.reader.start(read)
 
         if admitted.serializable:
-            self._core.member.local_reads.add(start)
+            self._core.member.local_reads.add(partial(contain, call, start))
         else:
-            self._core.member.read_index(start)
+            self._core.member.read_index(partial(contain, call, start))
 
     async def compact(self, call: Call, request: rpc_pb2.CompactionRequest) -> bytes:
         core = self._core

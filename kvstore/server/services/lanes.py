@@ -31,16 +31,20 @@ class Lanes[Item]:
         size = request_bytes + CALL_BYTES
         lane = self.clients.get(client)
         if lane is None:
-            lane = self.clients[client] = OrderedDict()
-        lane[item] = size
+            self.clients[client] = OrderedDict({item: size})
+        else:
+            lane[item] = size
         self._bytes += size
 
     def discard(self, client: str, item: Item) -> None:
         lane = self.clients.get(client)
-        if lane is not None:
-            self._bytes -= lane.pop(item, 0)
-            if not lane:
-                del self.clients[client]
+        if lane is None or item not in lane:
+            return
+        self._bytes -= lane[item]
+        if len(lane) == 1:  # a lane is never empty, even if a failure interrupts this
+            del self.clients[client]
+        else:
+            del lane[item]
 
     def advance(self, ready: Callable[[Item], bool]) -> bool:
         """Rotate to the next lane whose first item is ready. Returns False if there is none."""
@@ -51,6 +55,10 @@ class Lanes[Item]:
                 return True
             clients.move_to_end(client)
         return False
+
+    def first(self) -> Item:
+        """Return the item that `pop` would. The queue must not be empty."""
+        return next(iter(next(iter(self.clients.values()))))
 
     def pop(self) -> Item:
         """Remove and return the first item of the next lane. The queue must not be empty."""

@@ -15,6 +15,7 @@ from kvstore.pb import rpc_pb2
 from kvstore.server.apply.quota import LEASE_COST_BYTES
 from kvstore.server.client_port.calls import Call
 from kvstore.server.client_port.pipelined import Batch
+from kvstore.server.containment import contain
 from kvstore.server.lease.lessor import MAX_TTL_S
 from kvstore.server.mvcc.keyvalue import varint
 from kvstore.server.mvcc.steps import in_one_slice
@@ -87,7 +88,7 @@ class LeaseService:
         """Answer each request in order (LSE-05). A half-close ends the stream (LSE-15)."""
         # Read the revision before renewing: a success then never shows a revision at which
         # the lease was already revoked (LSE-07).
-        respond = partial(self._respond, batch, self._core.store.revision)
+        respond = partial(contain, call, self._respond, batch, self._core.store.revision)
         renewal = self._renewals.begin([request.ID for request in batch.requests], respond)
         batch.on_cancel = partial(self._renewals.forget, renewal)
 

@@ -9,12 +9,14 @@ again (WCH-47).
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
+from functools import partial
 from typing import Final
 
 from kvstore.api.errors import EtcdError
 from kvstore.pb.rpc_pb2 import WatchRequest
 from kvstore.server.client_port.calls import Call
 from kvstore.server.client_port.requests import Requests
+from kvstore.server.containment import contain, contained
 from kvstore.server.scheduling.scheduler import Wakeup, Work
 from kvstore.server.services.core import Core
 from kvstore.server.services.watch_rights import StreamRights, refusal
@@ -37,7 +39,7 @@ class WatchService:
     async def watch(self, call: Call, requests: Requests, send: Send) -> None:
         """Serve one call until it is cancelled. A client's half-close does not end it (WCH-46)."""
         sender = StreamSender(self, call, requests)
-        stream = sender.stream = self._core.hub.stream(sender.on_queued)
+        stream = sender.stream = self._core.hub.stream(partial(contain, call, sender.on_queued))
         # Only gRPC has a content type. In JSON, APISIX takes an early position for a restart.
         stream.guards_resumption = call.metadata("content-type") is not None
         rights = StreamRights(self._core.callers, call, stream)
@@ -87,10 +89,12 @@ class WatchService:
         self._pending.append(sender)
 
     def _send_while_idle(self) -> None:
-        while self._pending and self._core.scheduler.is_idle():
-            self._pending.popleft().send()
-        if self._pending:
-            self._sending.later()
+        try:
+            while self._pending and self._core.scheduler.is_idle():
+                self._pending.popleft().send()
+        finally:
+            if self._pending:
+                self._sending.later()
 
     def _send(self) -> bool:
         if self._pending:
@@ -105,6 +109,7 @@ class StreamSender:
 
     def __init__(self, service: WatchService, call: Call, requests: Requests) -> None:
         self._service = service
+        self.abort = call.abort
         self._call = call
         self._requests = requests
         self._writable: asyncio.Future[None] | None = None
@@ -116,6 +121,7 @@ class StreamSender:
         if self._writable is None:
             self._service.schedule(self)
 
+    @contained
     def send(self) -> None:
         """Send as many queued responses as the client takes now, or one long one."""
         stream = self.stream
@@ -140,6 +146,7 @@ class StreamSender:
         else:
             self._go_on()
 
+    @contained
     def _on_writable(self, writable: asyncio.Future[None]) -> None:
         if writable.cancelled():
             return

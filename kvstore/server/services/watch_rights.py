@@ -13,6 +13,7 @@ from typing import Final
 from kvstore.api.errors import INVALID_AUTH_TOKEN, PERMISSION_DENIED, Code, EtcdError, Status
 from kvstore.pb.rpc_pb2 import WatchRequest
 from kvstore.server.client_port.calls import Call
+from kvstore.server.containment import contained
 from kvstore.server.services.callers import Callers
 from kvstore.server.watch.stream import Watcher, WatchStream
 
@@ -38,6 +39,7 @@ class StreamRights:
 
     def __init__(self, callers: Callers, call: Call, stream: WatchStream) -> None:
         self._callers = callers
+        self.abort = call.abort
         self._call = call
         self._stream = stream
         self._certified = call.common_name if call.credentials is None else ""
@@ -58,6 +60,7 @@ class StreamRights:
     def close(self) -> None:
         self._callers.open_calls.discard(self._recheck)
 
+    @contained
     def _recheck(self) -> None:
         callers = self._callers
         watchers = list(self._stream.watchers.values())
