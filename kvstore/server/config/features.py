@@ -29,7 +29,8 @@ GATES: Final[Mapping[str, Gate]] = {
     INITIAL_CORRUPT_CHECK: Gate(False, ALPHA),
     COMPACT_HASH_CHECK: Gate(False, ALPHA),
     "TxnModeWriteWithSharedBuffer": Gate(True, BETA),
-    LEASE_CHECKPOINT: Gate(False, ALPHA),
+    # etcd leaves this off, so that recurring restarts keep an abandoned lease alive for ever.
+    LEASE_CHECKPOINT: Gate(True, ALPHA),
     LEASE_CHECKPOINT_PERSIST: Gate(False, ALPHA),
     "SetMemberLocalAddr": Gate(False, ALPHA),
     "FastLeaseKeepAlive": Gate(True, BETA),

@@ -28,6 +28,8 @@ def test_all_since_etcd_3_4_are_known() -> None:
 @pytest.mark.parametrize("name", DEPRECATED)
 def test_old_name_with_its_default_changes_nothing(name: str) -> None:
     default = DEPRECATED[name].flag.default
+    if DEPRECATED[name].gate == "LeaseCheckpoint":  # the one default that differs from etcd's
+        default = "true"
     assert config_of(f"--{name}={default}") == Config()
 
 

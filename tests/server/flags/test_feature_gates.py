@@ -20,14 +20,17 @@ def gates_of(text: str) -> frozenset[str]:
 
 def test_without_the_flag_gates_have_their_defaults() -> None:
     assert Config().feature_gates == DEFAULT_GATES
-    assert {"TxnModeWriteWithSharedBuffer", "FastLeaseKeepAlive"} == DEFAULT_GATES
+    assert {
+        "TxnModeWriteWithSharedBuffer",
+        "FastLeaseKeepAlive",
+        "LeaseCheckpoint",
+    } == DEFAULT_GATES
 
 
 def test_every_gate_of_etcd_is_accepted() -> None:
     """MNT-24: kubeadm switches the initial check by gate; an unknown name would stop the start."""
     for name in (*GATES, *ALL):
-        extra = ",LeaseCheckpoint=true" if name == "LeaseCheckpointPersist" else ""
-        assert name in gates_of(f"{name}=true{extra}") or name in ALL
+        assert name in gates_of(f"{name}=true") or name in ALL
     assert "InitialCorruptCheck" in gates_of("InitialCorruptCheck=true")
 
 
@@ -44,7 +47,7 @@ def test_all_gates_of_a_stage_give_way_to_those_set_by_name() -> None:
     assert gates_of("CompactHashCheck=false,AllAlpha=true") == DEFAULT_GATES | alpha - {
         "CompactHashCheck"
     }
-    assert gates_of("AllBeta=false") == frozenset()
+    assert gates_of("AllBeta=false") == {"LeaseCheckpoint"}
 
 
 @pytest.mark.parametrize(
@@ -67,7 +70,7 @@ def test_a_bad_gate_is_named(text: str, reason: str) -> None:
 
 def test_persisting_checkpoints_needs_checkpoints() -> None:
     with pytest.raises(ConfigError) as raised:
-        config_of("--feature-gates=LeaseCheckpointPersist=true")
+        config_of("--feature-gates=LeaseCheckpointPersist=true,LeaseCheckpoint=false")
     assert str(raised.value) == (
         "enabling feature gate LeaseCheckpointPersist"
         " requires enabling feature gate LeaseCheckpoint"

@@ -15,8 +15,8 @@ from kvstore.server.main.outside import Machine
 
 @pytest.mark.parametrize("on", [True, False])
 def test_leases_are_checkpointed_if_the_gate_is_on(tmp_path: Path, on: bool) -> None:
-    """LSE-24: off by default, and no gate without effect any more."""
-    gates = DEFAULT_GATES | {LEASE_CHECKPOINT} if on else DEFAULT_GATES
+    """LSE-24: on by default, and no gate without effect any more."""
+    gates = DEFAULT_GATES if on else DEFAULT_GATES - {LEASE_CHECKPOINT}
     config = Config(data_dir=str(tmp_path / "data"), feature_gates=gates)
 
     async def due() -> list[tuple[int, int]]:

@@ -23,7 +23,7 @@ from kvstore.server.config.config import (
     AutoCompaction,
     Config,
 )
-from kvstore.server.config.features import COMPACT_HASH_CHECK, DEFAULT_GATES, LEASE_CHECKPOINT
+from kvstore.server.config.features import COMPACT_HASH_CHECK, DEFAULT_GATES
 from kvstore.server.lease.lessor import Lessor
 from kvstore.server.main.process import Server
 from kvstore.server.membership.cluster import Cluster
@@ -185,7 +185,7 @@ class Node(Http2Machine):
             compaction_batch_limit=COMPACT_BATCH,
             compaction_sleep_s=COMPACT_PAUSE_S,
             watch_progress_interval_s=1.0,
-            feature_gates=DEFAULT_GATES | {LEASE_CHECKPOINT, COMPACT_HASH_CHECK},
+            feature_gates=DEFAULT_GATES | {COMPACT_HASH_CHECK},
             compact_hash_check_s=HASH_CHECK_S,
             enable_grpc_gateway=False,
             advertise_client_urls=(f"http://{name}",),
