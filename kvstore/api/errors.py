@@ -69,9 +69,11 @@ TOO_MANY_OPS = _etcd(_INVALID, "too many operations in txn request")
 TOO_MANY_KEYS = _etcd(
     _INVALID, "too many keys in the ranges of a txn request; narrow them or raise --max-txn-keys"
 )
-RESPONSE_TOO_LARGE = _etcd(
-    Code.RESOURCE_EXHAUSTED, "the answer is too large; writes of the request were carried out"
+RESPONSE_TOO_LARGE = _etcd(Code.RESOURCE_EXHAUSTED, "the answer is too large; nothing was written")
+APPLIED_WITHOUT_RESPONSE = _etcd(
+    Code.UNKNOWN, "the answer is too large; writes of the request were carried out"
 )
+"""Clients take RESOURCE_EXHAUSTED, and its HTTP status 429, for a refusal that they may repeat."""
 UNREADABLE_ENTRY = _etcd(_INVALID, "the request in the log cannot be read")
 DUPLICATE_KEY = _etcd(_INVALID, "duplicate key given in txn request")
 INVALID_CLIENT_API_VERSION = _etcd(_INVALID, "invalid client api version")

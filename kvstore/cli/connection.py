@@ -14,7 +14,14 @@ import grpc
 
 from kvstore.cli.global_flags import FLAGS
 from kvstore.cli.passwords import ask_password
-from kvstore.client import Client, InvalidSetting, OutcomeUnknown, never_sent, parse_endpoints
+from kvstore.client import (
+    Client,
+    InvalidSetting,
+    OutcomeUnknown,
+    ResponseTooLarge,
+    never_sent,
+    parse_endpoints,
+)
 from kvstore.client.channels import Options, uses_tls
 from kvstore.client.connecting import client_of
 from kvstore.client.hints import proxy_advice, tls_advice
@@ -129,6 +136,8 @@ def explain(error: grpc.RpcError, endpoints: str) -> str:
         return f"context deadline exceeded: no connection to {endpoints} ({reason})"
     if error.code() is grpc.StatusCode.DEADLINE_EXCEEDED:
         details = "context deadline exceeded"
-    if isinstance(error, OutcomeUnknown):
+    if isinstance(error, ResponseTooLarge):
+        details += "\nThe write was applied, so do not repeat it."
+    elif isinstance(error, OutcomeUnknown):
         details += "\nThe write may have taken effect all the same: check before you repeat it."
     return details

@@ -211,6 +211,8 @@ class Connection:
     def _raise_if_final(self, error: grpc.RpcError, dialer: Dialer, *, wrote: bool) -> None:
         details = str(error.details())
         transient = errors.is_transient(error)
+        if wrote and errors.is_applied(error):
+            raise errors.ResponseTooLarge(details, error.code(), "the write was applied") from error
         if wrote and errors.may_have_applied(error):
             hint = f"the write was sent to {dialer.target} and may have been applied"
             raise OutcomeUnknown(details, error.code(), hint) from error

@@ -70,6 +70,10 @@ class OutcomeUnknown(ClientError):
     """A write got no definite response. It may have been applied, or may be applied later."""
 
 
+class ResponseTooLarge(OutcomeUnknown):
+    """A write was applied, but its response is too large to deliver. Do not repeat the write."""
+
+
 class InvalidRequest(ClientError):
     """The request is malformed, is too large, or names a future revision."""
 
@@ -83,7 +87,7 @@ class PermissionDenied(ClientError):
 
 
 class NoSpace(ClientError):
-    """The store is over its quota. The write that crossed the quota may have been applied."""
+    """The store is over its quota."""
 
 
 class Compacted(ClientError):
@@ -199,6 +203,8 @@ _REFUSALS: Final = (
     "CLIENT: Sent message larger",  # grpcio has not sent it
 )
 """Message prefixes that show that a request with one of `_SHARED_CODES` was refused."""
+_APPLIED: Final = (etcd.APPLIED_WITHOUT_RESPONSE.message, "CLIENT: Received message larger")
+"""The server's limit on a response, and one that the caller has set in grpcio."""
 _CLASSES: Final[dict[str, type[ClientError]]] = {
     etcd.COMPACTED.message: Compacted,
     etcd.FUTURE_REV.message: InvalidRequest,
@@ -255,8 +261,13 @@ def may_have_applied(error: grpc.RpcError) -> bool:
     if never_sent(error):
         return False
     if error.code() in _SHARED_CODES:
-        return details == etcd.RESPONSE_TOO_LARGE.message or not details.startswith(_REFUSALS)
+        return not details.startswith(_REFUSALS)
     return is_transient(error) and details not in NOT_PROPOSED
+
+
+def is_applied(error: grpc.RpcError) -> bool:
+    """Return whether a write was carried out, and only its response was too large."""
+    return str(error.details()).startswith(_APPLIED)
 
 
 def port_hint(error: grpc.RpcError) -> str:

@@ -141,6 +141,7 @@ class Probe:
                 response = await self._writer.put(key, "probe", prev_kv=True)
             except ClientError as error:
                 self.error = reason_of(error)
+                # etcd applies the write that crosses its quota, although it returns NoSpace.
                 self._may_have_written |= isinstance(error, OutcomeUnknown | NoSpace)
                 self.failed += 1
                 self._failure_times.append(monotonic())

@@ -12,8 +12,8 @@ from kvstore.client import (
     InvalidRequest,
     Key,
     LeaseLost,
-    OutcomeUnknown,
     Put,
+    ResponseTooLarge,
     Txn,
 )
 from kvstore.pb import rpc_pb2
@@ -173,7 +173,7 @@ def test_refusals_are_rpc_errors_with_etcds_code_and_text(client):
 def test_options_override_the_clients_own(server, connect):
     client = connect(server.endpoints, options=[("grpc.max_receive_message_length", 500)])
     client.put("k", bytes(1000))
-    with pytest.raises(OutcomeUnknown, match="larger than max"):
+    with pytest.raises(ResponseTooLarge, match=r"larger than max.*was applied"):
         client.delete("k", prev_kv=True)
     assert client.value("k") is None
 

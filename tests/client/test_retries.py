@@ -10,7 +10,16 @@ import pytest
 
 from kvstore.api import errors
 from kvstore.api.errors import NOT_SUPPORTED_FOR_LEARNER
-from kvstore.client import Client, OutcomeUnknown, Tls, never_sent, open_channel, prefix_end
+from kvstore.client import (
+    Client,
+    ClientError,
+    OutcomeUnknown,
+    ResponseTooLarge,
+    Tls,
+    never_sent,
+    open_channel,
+    prefix_end,
+)
 from kvstore.cluster.processes.launch import free_ports
 from kvstore.pb import rpc_pb2
 
@@ -151,7 +160,6 @@ def failing(status):
         errors.STOPPED,
         errors.CANCELED,
         errors.DEADLINE_EXCEEDED,
-        errors.RESPONSE_TOO_LARGE,
         errors.Status(errors.Code.UNKNOWN, "raft: stopped"),
         errors.Status(errors.Code.INTERNAL, "RST_STREAM"),
     ],
@@ -162,6 +170,20 @@ def test_every_doubtful_answer_to_a_write_is_an_unknown_outcome(connect, status)
         with pytest.raises(OutcomeUnknown) as raised:
             connect([first, second], dial_timeout_s=60).compare_and_swap("k", None, "v")
         assert (raised.value.code().name, asked, spared) == (status.code.name, ["Txn"], [])
+
+
+@pytest.mark.parametrize(
+    ("status", "expected"),
+    [
+        (errors.APPLIED_WITHOUT_RESPONSE, ResponseTooLarge),
+        (errors.RESPONSE_TOO_LARGE, ClientError),
+    ],
+)
+def test_a_response_that_is_too_large_says_whether_the_write_was_applied(connect, status, expected):
+    with member(failing(status)) as (first, asked), member(empty) as (second, spared):
+        with pytest.raises(ClientError) as raised:
+            connect([first, second], dial_timeout_s=60).compare_and_swap("k", None, "v")
+        assert (type(raised.value), asked, spared) == (expected, ["Txn"], [])
 
 
 @pytest.mark.parametrize(

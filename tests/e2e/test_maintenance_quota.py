@@ -71,8 +71,7 @@ def test_scenario_14254_full_cluster_says_so_and_finds_the_way_out(small: Cluste
     assert caught.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
 
     deleted = client.delete(b"fill/", range_end=b"fill0")
-    # The first put that was refused may have taken effect (MNT-17).
-    assert deleted.deleted - accepted in (0, 1)
+    assert deleted.deleted == accepted
     client.compact(deleted.header.revision, physical=True)
     small.wait_equal_hashes()
     # Disarmed without a defragmentation, it lasts until the next costly request.

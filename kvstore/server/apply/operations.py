@@ -4,8 +4,8 @@ A body is the response message without its header field. The caller puts its own
 which is valid because protobuf fields can be concatenated. Nothing here waits, proposes or knows
 about transactions. The trade-off: joining stored bytes is fast, but leaves no message to inspect.
 
-Every EtcdError is raised before anything changes, with one exception: RESPONSE_TOO_LARGE comes
-after the last write. Only the member that the client called builds a response, and its writes must
+Every EtcdError is raised before anything changes, except APPLIED_WITHOUT_RESPONSE, which says so.
+Only the member that the client called builds a response and learns its size, and its writes must
 still happen as on all members.
 """
 
@@ -232,21 +232,30 @@ def delete_range_steps(
     Nothing else may write between the steps.
 
     Raises:
-        EtcdError: RESPONSE_TOO_LARGE, after the deletion.
+        EtcdError: APPLIED_WITHOUT_RESPONSE, after the deletion.
     """
     txn = store.begin()
     budget = response_budget(answered)
     pieces = yield from delete_range_in(
         txn, store, lessor, request, budget, Slice(store.slice_keys)
     )
-    return finish(txn, budget, answered), pieces
+    return finish(txn, store, budget, answered), pieces
 
 
-def finish(txn: WriteTxn, budget: ResponseBudget, answered: bool) -> int:
-    """Commit and return the revision. Raises RESPONSE_TOO_LARGE if the response is incomplete."""
+def finish(txn: WriteTxn, store: Store, budget: ResponseBudget, answered: bool) -> int:
+    """Commit and return the revision.
+
+    Raises:
+        EtcdError: if the response is incomplete, APPLIED_WITHOUT_RESPONSE, or RESPONSE_TOO_LARGE
+            if nothing was written.
+    """
+    before = store.revision
     revision = txn.commit()
     if answered and not budget.left:
-        raise EtcdError(errors.RESPONSE_TOO_LARGE)
+        has_written = revision != before
+        raise EtcdError(
+            errors.APPLIED_WITHOUT_RESPONSE if has_written else errors.RESPONSE_TOO_LARGE
+        )
     return revision
 
 

@@ -74,8 +74,8 @@ def apply_txn(store: Store, lessor: Lessor, request: TxnRequest, answered: bool 
             empty.
 
     Raises:
-        EtcdError: LEASE_NOT_FOUND, KEY_NOT_FOUND, FUTURE_REV or COMPACTED on the taken path, with
-            nothing written; or RESPONSE_TOO_LARGE, with everything written.
+        EtcdError: LEASE_NOT_FOUND, KEY_NOT_FOUND, FUTURE_REV or COMPACTED on the taken path, or
+            RESPONSE_TOO_LARGE, with nothing written; or APPLIED_WITHOUT_RESPONSE.
     """
     return run_to_end(txn_steps(store, lessor, request, answered))
 
@@ -91,7 +91,7 @@ def txn_steps(store: Store, lessor: Lessor, request: TxnRequest, answered: bool)
     txn = store.begin()
     budget = response_budget(answered)
     pieces = yield from _run(txn, store, lessor, plan, budget, work)
-    return finish(txn, budget, answered), pieces
+    return finish(txn, store, budget, answered), pieces
 
 
 def read_only_response_steps(store: Store, request: TxnRequest) -> Steps[Pieces]:

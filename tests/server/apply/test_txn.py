@@ -529,7 +529,7 @@ def test_an_answer_beyond_the_limit_is_an_error_and_the_writes_stay(member: KvMe
     before = member.revision
     with pytest.raises(EtcdError) as raised:
         member.txn(success=[*reads, put_op(b"written")])
-    assert raised.value.message == errors.RESPONSE_TOO_LARGE.message
+    assert raised.value.message == errors.APPLIED_WITHOUT_RESPONSE.message
     assert member.revision == before + 1
     assert member.range(b"written").count == 1
     with pytest.raises(EtcdError) as raised:
@@ -548,8 +548,22 @@ def test_previous_values_beyond_the_limit_are_an_error_and_the_deletion_stays(
     member.put(b"k0", bytes(900))
     with pytest.raises(EtcdError) as raised:
         member.delete(b"k", b"l", prev_kv=True)
-    assert raised.value.message == errors.RESPONSE_TOO_LARGE.message
+    assert raised.value.message == errors.APPLIED_WITHOUT_RESPONSE.message
     assert member.range(b"k", b"l").count == 0
+
+
+@pytest.mark.parametrize(("key", "writes"), [(b"small", True), (b"missing", False)])
+def test_a_response_beyond_the_limit_says_whether_anything_was_written(
+    member, monkeypatch, key, writes
+):
+    monkeypatch.setattr(operations, "MAX_RESPONSE_BYTES", 2000)
+    member.put(b"large", bytes(3000))
+    member.put(b"small", b"")
+    before = member.revision
+    with pytest.raises(EtcdError) as raised:
+        member.txn(success=[range_op(b"large"), delete_op(key)])
+    expected = errors.APPLIED_WITHOUT_RESPONSE if writes else errors.RESPONSE_TOO_LARGE
+    assert (raised.value.status, member.revision > before) == (expected, writes)
 
 
 def test_ignore_lease_on_a_key_whose_lease_is_missing_writes_it_without_one(
