@@ -74,6 +74,7 @@ class CallCount:
     succeeded: int = 0
     absent: bool = False
     """Whether the server's version lacks this RPC."""
+    is_kvstore: bool = True
 
 
 @dataclass(slots=True)

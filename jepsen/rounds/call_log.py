@@ -47,11 +47,13 @@ class CallLog:
 
     Attributes:
         absent: the RPCs that the server's version lacks. Set it before the first call.
+        is_kvstore: whether the server must keep kvstore's rules. Set it before the first call.
         limits: texts of the errors that the members' flags explain. They are not recorded.
     """
 
     def __init__(self, records: list[Record], now: Callable[[], int]) -> None:
         self.absent: frozenset[str] = frozenset()
+        self.is_kvstore = True
         self.limits: list[str] = []
         self._records = records
         self._now = now
@@ -83,7 +85,9 @@ class CallLog:
             now = self._now()
             if not self._is_closed:
                 if rpc not in self._counts:
-                    self._counts[rpc] = CallCount(rpc, now, now, absent=rpc in self.absent)
+                    self._counts[rpc] = CallCount(
+                        rpc, now, now, absent=rpc in self.absent, is_kvstore=self.is_kvstore
+                    )
                     self._records.append(self._counts[rpc])
                 self._counts[rpc].sent += 1
                 self._counts[rpc].end = now

@@ -16,6 +16,7 @@ import grpc.aio
 from jepsen.history import Outcome
 from jepsen.rounds.call_log import CallLog
 from jepsen.rounds.login import Login
+from kvstore.api import errors
 from kvstore.api.rpcs import find_rpc
 from kvstore.client import OPTIONS, Rpcs, Tls, never_sent
 from kvstore.client.credentials import TlsFiles
@@ -51,6 +52,10 @@ _DEFINITE_TEXTS: Final = (
     "etcdserver: no leader",
     "etcdserver: leader changed",
 )
+_DEFINITE_IN_KVSTORE: Final = frozenset(
+    (status.code.name, status.message) for status in (errors.NO_SPACE, errors.RESPONSE_TOO_LARGE)
+)
+"""The remaining refusals of a write. etcd applies the one that crosses its quota (MNT-17)."""
 
 _AS_ROOT: Final = ("Auth/", "Maintenance/", "KV/Compact")
 """The RPCs that an administrator calls (AUT-28)."""
@@ -95,7 +100,7 @@ class Failed(Exception):
         self.outcome = outcome
 
 
-def failed(error: grpc.RpcError) -> Failed:
+def failed(error: grpc.RpcError, *, is_kvstore: bool = True) -> Failed:
     """Convert a gRPC error to `Failed`, deciding whether the call may have taken effect."""
     code = error.code()
     details = error.details() or ""
@@ -103,6 +108,7 @@ def failed(error: grpc.RpcError) -> Failed:
         code in _DEFINITE_CODES
         or never_sent(error)
         or any(text in details for text in _DEFINITE_TEXTS)
+        or (is_kvstore and (code.name, details) in _DEFINITE_IN_KVSTORE)
     )
     outcome = Outcome.FAIL if definite else Outcome.INFO
     return Failed(outcome, error_text(error))
@@ -179,7 +185,7 @@ class Connection:
         try:
             return await self.rpcs[rpc](request, **options)
         except grpc.RpcError as error:
-            raise failed(error) from None
+            raise failed(error, is_kvstore=self._log is None or self._log.is_kvstore) from None
 
     async def renew(self, lease: int, timeout_s: float = TIMEOUT_S) -> int:
         """Renew a lease once. Returns the new TTL, or 0 if the lease is gone."""

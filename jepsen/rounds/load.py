@@ -109,7 +109,8 @@ class Load:
     async def _begin_log(self) -> None:
         """Tell the log what this server may refuse, and record the calls of faults too."""
         cluster = self._cluster
-        if not is_kvstore(cluster.program):
+        self._log.is_kvstore = is_kvstore(cluster.program)
+        if not self._log.is_kvstore:
             version = await asyncio.to_thread(ask, cluster.program, "--version")
             self._log.absent = absent_rpcs(version)
         for flag, texts in LIMITS.items():

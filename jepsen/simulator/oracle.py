@@ -1,8 +1,8 @@
 """The test oracle: checks every response to a client against the reference history.
 
 The oracle knows what all members did, so a single response reveals a stale read, a lost write or a
-wrong event. Errors with an unknown outcome (timeouts, a crash, a lost leader) are ignored. After an
-error that means "not applied", the write must never appear.
+wrong event. Errors with an unknown outcome (timeouts, a crash, a lost leader) are ignored. After
+any other error, the write must never appear.
 """
 
 from collections import deque
@@ -12,18 +12,11 @@ from typing import Any, Final
 from jepsen.simulator.checks import Checks
 from jepsen.simulator.reference import Reference, has_written, puts, strip_headers
 from kvstore.api.errors import (
-    AUTH_OLD_REVISION,
     COMPACTED,
     FUTURE_REV,
-    INVALID_AUTH_TOKEN,
     LEASE_NOT_FOUND,
     NO_LEADER,
     NOT_SUPPORTED_FOR_LEARNER,
-    PERMISSION_DENIED,
-    RAFT_PROPOSAL_DROPPED,
-    REQUEST_TOO_LARGE,
-    REQUEST_TOO_MANY_REQUESTS,
-    USER_EMPTY,
     Code,
     Status,
 )
@@ -33,23 +26,10 @@ from kvstore.testing.simulation.machines.loop import Loop, Violation
 from kvstore.testing.simulation.machines.node import Node
 from kvstore.testing.simulation.machines.rpc import REFUSED
 
-# NO_SPACE is absent: a member can return it for a write that it has applied (MNT-16).
-_DEFINITE_FAILURES: Final = frozenset(
-    (
-        REFUSED,
-        RAFT_PROPOSAL_DROPPED.message,
-        LEASE_NOT_FOUND.message,
-        NO_LEADER.message,
-        REQUEST_TOO_LARGE.message,
-        REQUEST_TOO_MANY_REQUESTS.message,
-        NOT_SUPPORTED_FOR_LEARNER.message,
-        PERMISSION_DENIED.message,
-        INVALID_AUTH_TOKEN.message,
-        AUTH_OLD_REVISION.message,
-        USER_EMPTY.message,
-    )
-)
-"""Errors which guarantee that the request was not applied and never will be (RFT-21)."""
+_NO_ANSWER: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
+"""The codes of a timeout or a broken connection. Every other error is a refusal (RFT-21)."""
+_NOT_PROPOSED: Final = (REFUSED, NO_LEADER.message, NOT_SUPPORTED_FOR_LEARNER.message)
+"""Refusals that have one of those codes."""
 
 
 @dataclass(slots=True)
@@ -166,7 +146,8 @@ class Oracle:
         # A server-side timeout means "not applied". After a client's deadline, it is unknown.
         timed_out = status.code == Code.DEADLINE_EXCEEDED
         written = [*puts(request)]
-        if text in _DEFINITE_FAILURES or (timed_out and not sent.deadline):
+        is_refusal = status.code not in _NO_ANSWER or text in _NOT_PROPOSED
+        if is_refusal or (timed_out and not sent.deadline):
             for put in written:
                 checks.note_refused(put.key, put.value, text)
         if written and text == LEASE_NOT_FOUND.message:

@@ -21,6 +21,8 @@ LONG_TTLS_S: Final = (20, 600, 7200)
 """The lease TTLs in a run of days."""
 NO_SUCH_LEASE: Final = 77
 """A lease id that is never granted. A put with it fails its whole transaction."""
+ROOM_BYTES: Final = 400
+"""The cost of one small put against the quota, and a little more."""
 ALARM_S: Final = 0.1
 WATCH_S: Final = 0.3
 """How long a filtered watch lasts."""
@@ -212,6 +214,7 @@ class RandomClient(Client):
     async def _alarm(self, node: Node, connection: Connection) -> None:
         """Raise NOSPACE briefly, and disarm it even if the request's outcome is unknown."""
         self.checks.count("alarm")
+        await self._fill_quota(node)
         request = rpc_pb2.AlarmRequest(
             action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=node.id, alarm=rpc_pb2.NOSPACE
         )
@@ -225,6 +228,21 @@ class RandomClient(Client):
             await asyncio.sleep(pause_s)
             while not await self._try_disarm(request):
                 await asyncio.sleep(0.5)
+
+    async def _fill_quota(self, node: Node) -> None:
+        """Leave a member room for one put briefly, so that concurrent ones cross its quota.
+
+        The alarm that the member then proposes precedes any later request to it.
+        """
+        if not node.up:
+            return
+        quota = node.member.quota
+        usual = quota.limit
+        quota.limit = quota.size + node.member.backend.uncommitted_bytes + ROOM_BYTES
+        try:
+            await asyncio.sleep(ALARM_S)
+        finally:
+            quota.limit = usual
 
     def _operator(self, node: Node) -> Connection:
         """Return a connection with the permission to change alarms."""

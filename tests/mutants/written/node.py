@@ -1,5 +1,6 @@
 """Mutants of the member core: proposals, their responses, and what is applied."""
 
+from functools import partial
 from typing import Any
 
 from kvstore.api.errors import CONTEXT_DEADLINE_EXCEEDED, NO_SPACE, RAFT_PROPOSAL_DROPPED, EtcdError
@@ -11,6 +12,7 @@ from kvstore.server.mvcc.store import Store
 from kvstore.server.node.header import HeaderEncoder
 from kvstore.server.node.member import Member
 from kvstore.server.node.proposals import Proposals, _number
+from kvstore.server.node.quota import Quota
 from kvstore.server.node.request import HEADER_SIZE, Kind
 from raft import EntryTerm
 from tests.mutants.patches import Patches
@@ -127,6 +129,14 @@ def quota_refuses_when_applied(patch: Patches) -> None:
         if self.store.backend.pending_ops > 30:
             raise EtcdError(NO_SPACE)
         return original(self, body, *rest)
+
+
+@mutant("the write that crosses the quota gets its response", "MNT-17", *LIES)
+def crossing_the_quota_is_refused_but_applied(patch: Patches) -> None:
+    @patch.around(Quota, "alarm")
+    def alarm(original: Any, self: Quota, then: Any) -> None:
+        is_applied = isinstance(then.args[-1], bytes)
+        original(self, partial(then.func, NO_SPACE) if is_applied else then)
 
 
 @mutant("applying does not depend on who leads", "RFT-11", *STATES, *RESPONSES)
