@@ -23,7 +23,7 @@ def restore(options: argparse.Namespace) -> None:
 
 def _restore(options: argparse.Namespace) -> None:
     bump = options.bump_revision
-    if options.mark_compacted not in (None, bool(bump)):
+    if options.mark_compacted not in (None, bump != 0):
         raise BadArguments(
             "a bumped revision is always marked compacted, and no other: omit --mark-compacted. To"
             " keep the history, pass --bump-revision=0"
@@ -49,12 +49,16 @@ def _restore(options: argparse.Namespace) -> None:
             progress=progress,
         )
         loaded = restore_member(config, wanted)
+    revision = loaded.revision
+    change = f"Raised the revision from {loaded.saved_revision}"
+    if bump is None:
+        revision = loaded.saved_revision
+        change = "The cluster will raise the revision before it serves"
     write_extra(
-        f"Restored {options.filename} to {config.data_dir} as member {name},"
-        f" revision {loaded.revision}"
+        f"Restored {options.filename} to {config.data_dir} as member {name}, revision {revision}"
     )
-    if bump:
+    if bump != 0:
         write_extra(
-            f"Raised the revision from {loaded.saved_revision}, so that clients read everything"
-            " again. To keep the history instead, restore with --bump-revision=0."
+            f"{change}, so that clients read everything again. To keep the history instead, restore"
+            " with --bump-revision=0."
         )

@@ -18,7 +18,8 @@ from tests.harness.ports import free_base_port
 BIN = Path(sys.executable).parent
 HANG_S = 300
 READY = "ready to serve client"
-BUMP = 1_000_000_000
+BUMP = 10**12
+"""A revision that only a bump by the clock exceeds."""
 SERVES = re.compile(f"Ctrl-C stops|{READY}|this member has joined")
 """The last output of a command that goes on running, for which a reader opens another terminal."""
 KEEP_STATE = "set -ae; trap 'env -0 >\"$STATE\"' EXIT\n"

@@ -3,6 +3,7 @@
 `tests/kube/test_runbook.py` adds the real kube-apiserver.
 """
 
+import json
 import shutil
 
 import pytest
@@ -166,6 +167,7 @@ def test_the_restore_for_kubernetes_expires_every_revision_seen(terminal):
 
     terminal.run(command(page, "kvstore server"))
     assert "saved" in terminal.shell(f"{as_apiserver} get /registry/a")
-    assert f'"revision":{BUMP + 2}' in terminal.shell(f"{as_apiserver} get /registry/a -w json")
+    read = json.loads(terminal.shell(f"{as_apiserver} get /registry/a -w json"))
+    assert read["header"]["revision"] > BUMP
     watch = f"{as_apiserver} watch /registry/a --rev 4 || true"
     assert "has been compacted" in terminal.shell(watch)

@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import socket
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
@@ -16,7 +17,7 @@ import pytest
 
 from kvstore.cluster.processes.launch import wait_until
 from kvstore.pb import rpc_pb2
-from kvstore.server.mvcc.bump import FORCE_BUMP
+from kvstore.server.mvcc.bump import bump_by_clock
 from tests.harness.client import Client, put_op
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.etcdctl import ok
@@ -345,6 +346,7 @@ def test_one_member_goes_on_alone_when_that_is_forced(tmp_path: Path) -> None:
             last = cluster.client(i % 3).put(b"key/%d" % i, b"%d" % i).header.revision
         cluster.wait_equal_hashes()
         cluster.kill()
+        by_clock = bump_by_clock(0, time.time())
         cluster.launch(0, "--force-new-cluster")
         client = cluster.client(0)
         wait_until(partial(_serves, cluster), PATIENCE_S, "it serves alone")
@@ -355,7 +357,7 @@ def test_one_member_goes_on_alone_when_that_is_forced(tmp_path: Path) -> None:
         assert status.leader == before.member_id
         assert len(client.prefix(b"key/").kvs) == 20
         bumped = client.put(b"alone", b"").header.revision
-        assert bumped == last + FORCE_BUMP + 1
+        assert last < by_clock < bumped <= bump_by_clock(0, time.time())
         assert cluster.stop(0) == 0
         cluster.launch(0)
         wait_until(partial(_serves, cluster), PATIENCE_S, "it serves alone")

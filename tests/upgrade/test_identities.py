@@ -5,6 +5,7 @@ import pytest
 from kvstore.testing import wait_until
 from tests.harness.hosts import VOTES, WAIT_S, Host, Hosts, add_voter, start_all
 from tests.harness.waiting_founder import HAS_MET, waiting_founder
+from tests.server.bootstrap.restoring import restore, save
 from tests.upgrade.versions import LAST_RELEASE, PRESENT, RELEASES
 
 pytestmark = pytest.mark.long
@@ -180,3 +181,25 @@ def test_the_previous_release_opens_the_directory_of_a_bound_founder(hosts, unpa
     run(unpacked(LAST_RELEASE), founder)
 
     assert founder.client.value("k") == "v"
+
+
+@pytest.mark.parametrize("old_ones", [1, 2, 3])
+def test_restored_members_serve_with_the_last_release_and_are_then_upgraded(
+    hosts, unpacked, tmp_path, old_ones
+):
+    members = m1, _, _ = hosts.cluster(3)
+    m1.client.put("k", "saved")
+    saved = save(m1, tmp_path / "saved.db")
+    lost = m1.client.put("k", "lost").header.revision
+    for host in members:
+        restore(host, saved)
+    for host in members[:old_ones]:
+        unpacked(LAST_RELEASE).give_to(host.member)
+    start_all(*members)
+    revision = m1.answers().client.get("k").header.revision
+    assert revision > lost
+
+    for host in members:
+        run(PRESENT, host)
+
+    assert {host.client.get("k").header.revision for host in members} == {revision}

@@ -33,6 +33,7 @@ from kvstore.server.peer.transport import PeerTransport
 from kvstore.server.storage.wal.log import Wal
 from kvstore.testing.simulation.machines.aio import new_event_loop
 from kvstore.testing.simulation.machines.loop import Loop, Violation
+from kvstore.testing.simulation.machines.outside import unix_time
 from kvstore.testing.simulation.machines.rpc import SimPort
 from raft import Message
 
@@ -305,7 +306,8 @@ class Start(threading.Thread):
             self._wait_for_resume()
             datadir.require_data_to_force(host.config)
             state, wal = datadir.open_state(host.config)
-            self._next = partial(host.begin, flags.apply_flags(host.config, state, wal), wal)
+            state = flags.apply_flags(host.config, state, wal, partial(unix_time, host.loop.now))
+            self._next = partial(host.begin, state, wal)
         except _Killed:
             pass
         except flags.REFUSALS as error:

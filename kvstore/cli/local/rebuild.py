@@ -81,7 +81,7 @@ def rebuild(
     if source:
         cluster.say(f"Restored all members from {source.name}, which has the newest usable data.\n")
     cluster.say(
-        f"Raised the revision from {loaded.saved_revision} to {loaded.revision}, so that clients"
+        f"The cluster raises the revision from {loaded.saved_revision}, so that clients"
         " read everything again. The history stays in the old directories.\n"
     )
 

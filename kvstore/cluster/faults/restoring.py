@@ -13,6 +13,7 @@ from typing import Final
 from kvstore.cluster.members.view import ClusterView
 from kvstore.cluster.processes.environment import child_environment
 from kvstore.cluster.processes.launch import PROGRAM, Member, NotInTime, run_within
+from kvstore.server.mvcc.bump import bump_by_clock
 from kvstore.system.clock import utc_now
 
 _RESTORE_S: Final = 600.0
@@ -56,6 +57,22 @@ def restore_member(
     if result.returncode:
         reason = result.stderr.strip().rpartition("Error: ")[2][-500:]
         raise ValueError(f"snapshot: cannot restore {snapshot}, so nothing changed: {reason}")
+
+
+def default_bump(snapshot: Path) -> int:
+    """Return kvstore's default bump for a snapshot, which etcdutl takes too. Raises ValueError."""
+    # Imported late, because they import most of the server.
+    from kvstore.server.snapshot.errors import SnapshotError
+    from kvstore.server.snapshot.file import open_snapshot
+    from kvstore.server.snapshot.status import status
+
+    try:
+        with open_snapshot(str(snapshot)) as database:
+            return bump_by_clock(status(database).revision, utc_now().timestamp())
+    except (SnapshotError, OSError) as error:
+        raise ValueError(
+            f"snapshot: cannot restore {snapshot}, so nothing changed: {error}"
+        ) from error
 
 
 def _token(command: Sequence[str]) -> str:

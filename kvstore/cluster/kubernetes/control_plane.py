@@ -12,6 +12,7 @@ from typing import Final, Self
 from kvstore.client import Tls
 from kvstore.cluster.cluster import Cluster, restore
 from kvstore.cluster.faults.injection import Injection
+from kvstore.cluster.faults.restoring import default_bump
 from kvstore.cluster.kubernetes import egress, manifests
 from kvstore.cluster.kubernetes import nodes as simulated
 from kvstore.cluster.kubernetes.api import HOST, Api, ApiError
@@ -32,7 +33,6 @@ from kvstore.cluster.processes.environment import child_environment
 from kvstore.cluster.processes.launch import NotInTime, free_ports, never, run_within, wait_until
 from kvstore.cluster.proxies.rpcs.proxy import PROGRAM
 from kvstore.cluster.recording.sentences import describe
-from kvstore.server.mvcc.bump import DEFAULT_BUMP
 from kvstore.system.ports import require_free
 
 NODES: Final = "nodes"
@@ -384,7 +384,7 @@ class ControlPlane:
         ``--mark-compacted``, and starts kube-apiserver again. Raises ValueError if the snapshot
         cannot be restored.
         """
-        flags = [f"--bump-revision={DEFAULT_BUMP}", "--mark-compacted"]
+        flags = [f"--bump-revision={default_bump(snapshot)}", "--mark-compacted"]
         self.kill_apiserver()
         try:
             return restore(self.etcd, snapshot, flags)

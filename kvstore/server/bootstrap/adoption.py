@@ -105,7 +105,12 @@ def _opened(path: Path) -> Iterator[Database]:
 
 
 def _adopt(
-    database: Database, origin: Origin, snap_dir: Path, wal_dir: Path, aside: str, bump: int = 0
+    database: Database,
+    origin: Origin,
+    snap_dir: Path,
+    wal_dir: Path,
+    aside: str,
+    bump: int | None = 0,
 ) -> None:
     log.info("converting the database", extra={"path": str(snap_dir / "db")})
     draft = snap_dir / _STAGING / PLAN
@@ -123,7 +128,9 @@ def _adopt(
     finish_adoption(snap_dir, wal_dir)
 
 
-def _build(database: Database, origin: Origin, snap_dir: Path, wal_dir: Path, bump: int) -> None:
+def _build(
+    database: Database, origin: Origin, snap_dir: Path, wal_dir: Path, bump: int | None
+) -> None:
     make_directory(str(snap_dir))
     backend = LmdbBackend(snap_dir / "db")
     try:

@@ -57,6 +57,12 @@ def create_and_open(
     return wal, Recovered(metadata, hard_state, position, [])
 
 
+def is_created_with(tables: Readable, header: Header) -> bool:
+    """Return whether a founder's database was created together with the log of this header."""
+    raw = tables.get(META, _CREATED)
+    return raw is not None and json.loads(bytes(raw))[0] == header.directory
+
+
 def is_created_for_another_log(tables: Readable, applied: SnapshotMeta, header: Header) -> bool:
     """Return whether a database has applied nothing yet, and was not created with this log.
 

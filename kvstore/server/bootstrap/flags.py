@@ -1,11 +1,13 @@
 """Flags that act once, between opening the data directory and serving it."""
 
 import logging
+import time
+from collections.abc import Callable
 from typing import Final
 
 from kvstore.server.bootstrap.datadir import DataDirError, State, has_data
 from kvstore.server.bootstrap.defrag import pack
-from kvstore.server.bootstrap.force_new_cluster import force
+from kvstore.server.bootstrap.force_new_cluster import default_bump, force
 from kvstore.server.bootstrap.join import JoinError
 from kvstore.server.bootstrap.memory import MlockFailed, lock_memory
 from kvstore.server.config.config import Config, ConfigError, DiscoveryFailed
@@ -45,7 +47,9 @@ def find_cluster(config: Config) -> Config:
     return discover(config)
 
 
-def apply_flags(config: Config, state: State, wal: Wal) -> State:
+def apply_flags(
+    config: Config, state: State, wal: Wal, unix_time: Callable[[], float] = time.time
+) -> State:
     """Carry out the flags that act once; return the state to start from.
 
     Raises StorageError, MlockFailed, DataDirError.
@@ -53,7 +57,8 @@ def apply_flags(config: Config, state: State, wal: Wal) -> State:
     if state.identity.forced:
         log.warning("%s", FORCED_BEFORE)
     elif config.force_new_cluster:
-        state = force(state, wal, config.bump_revision)
+        bump = config.bump_revision
+        state = force(state, wal, default_bump(state, unix_time()) if bump is None else bump)
     if config.bootstrap_defrag_megabytes:
         _defragment(state.backend, config.bootstrap_defrag_megabytes * MEGABYTE)
     if state.backend.capacity < config.quota_backend_bytes:

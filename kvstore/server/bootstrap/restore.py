@@ -10,12 +10,13 @@ import logging
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, closing, contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
 from kvstore.server.bbolt.errors import BoltDamaged
 from kvstore.server.bbolt.reader import Database
+from kvstore.server.bootstrap.creation import is_created_with
 from kvstore.server.bootstrap.datadir import (
     LOCK_FILE,
     UNFINISHED,
@@ -23,17 +24,20 @@ from kvstore.server.bootstrap.datadir import (
     create_member,
     lock,
 )
+from kvstore.server.bootstrap.state import read_header
 from kvstore.server.config.config import Config
 from kvstore.server.config.rules import verify_bootstrap
 from kvstore.server.membership.cluster import Cluster
 from kvstore.server.membership.ids import compute_member_id
-from kvstore.server.mvcc.bump import DEFAULT_BUMP
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import open_snapshot
 from kvstore.server.snapshot.load import Loaded, load
 from kvstore.server.snapshot.progress import Progress, unreported
 from kvstore.server.storage.backend.lmdb import LmdbBackend
+from kvstore.server.storage.backend.readonly import LmdbFile
 from kvstore.server.storage.durable import make_directory, replace_durably
+from kvstore.server.storage.errors import StorageError
+from kvstore.server.storage.wal.log import Wal, is_temporary, read_metadata, remove_log
 
 log = logging.getLogger("snapshot")
 
@@ -43,9 +47,9 @@ class Restore:
     path: str
     check_digest: bool = True
     """Require a digest, and check it."""
-    bump_revision: int = DEFAULT_BUMP
+    bump_revision: int | None = None
     """Raise the revision by this much and mark everything up to there as compacted; 0: do
-    neither."""
+    neither; None: raise it by the clock (`mvcc.bump`)."""
     reached_revision: int = 0
     """A revision that the old cluster is known to have reached. The bump begins no lower."""
     progress: Progress = unreported
@@ -123,21 +127,45 @@ def _staging_directory(data_dir: Path, wal_dir: Path | None) -> Iterator[Path]:
     try:
         if set(os.listdir(data_dir)) - {LOCK_FILE, UNFINISHED}:
             raise DataDirError(f'data-dir "{data_dir}" not empty or could not be read')
-        created_paths = [unfinished]
-        try:
-            if wal_dir is not None and wal_dir.exists():
-                raise DataDirError(f'wal-dir "{wal_dir}" exists')
+        with ExitStack() as undo:
+            if is_new:
+                undo.callback(_remove_if_empty, data_dir)
             if wal_dir is not None:
-                created_paths.append(wal_dir)
+                _clear_wal_dir(wal_dir, unfinished)
             shutil.rmtree(unfinished, ignore_errors=True)
+            undo.callback(shutil.rmtree, unfinished, ignore_errors=True)
+            if wal_dir is not None:
+                if not wal_dir.exists():
+                    undo.callback(_remove_if_empty, wal_dir)
+                undo.callback(_remove_own_log, wal_dir, unfinished)
             make_directory(str(unfinished))
             yield unfinished
-        except BaseException:
-            for path in created_paths:
-                shutil.rmtree(path, ignore_errors=True)
-            if is_new:
-                with suppress(OSError):
-                    data_dir.rmdir()
-            raise
+            undo.pop_all()
     finally:
         os.close(descriptor)
+
+
+def _clear_wal_dir(wal_dir: Path, unfinished: Path) -> None:
+    """Remove the log of a restore that was killed. Raises DataDirError if any other is there."""
+    _remove_own_log(wal_dir, unfinished)
+    if wal_dir.exists() and not all(map(is_temporary, os.listdir(wal_dir))):
+        raise DataDirError(f'wal-dir "{wal_dir}" exists, and is not empty: move it aside')
+
+
+def _remove_own_log(wal_dir: Path, unfinished: Path) -> None:
+    """Remove the log that was created with an unfinished database. No member has run from it."""
+    database = unfinished / "snap" / "db"
+    if not Wal.exists(wal_dir) or not database.exists():
+        return
+    try:
+        with closing(LmdbFile(str(database))) as tables:
+            is_own = is_created_with(tables, read_header(wal_dir, read_metadata(str(wal_dir))))
+    except StorageError:  # a restore creates the log only once its database is whole
+        return
+    if is_own:
+        remove_log(str(wal_dir))
+
+
+def _remove_if_empty(directory: Path) -> None:
+    with suppress(OSError):
+        directory.rmdir()

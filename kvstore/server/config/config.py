@@ -20,7 +20,6 @@ from kvstore.server.config.features import (
 from kvstore.server.config.log_rotation import LogRotation
 from kvstore.server.config.urls import normal_url
 from kvstore.server.membership.urls import UrlError, sort_urls
-from kvstore.server.mvcc.bump import FORCE_BUMP
 from kvstore.server.sockets import SocketOptions, peer_sockets
 from kvstore.text.connection_flags import ConnectionFlags
 from kvstore.tls.settings import TlsSettings
@@ -156,8 +155,8 @@ class Config:
     """The cluster to join if this member has no data, or else to check the data against."""
     force_new_cluster: bool = False
     """Start a new one-member cluster from this member's data, unless the last start did."""
-    bump_revision: int = FORCE_BUMP
-    """How far `force_new_cluster` raises the revision, if it may discard writes."""
+    bump_revision: int | None = None
+    """How far `force_new_cluster` raises the revision; None: by the clock (`mvcc.bump`)."""
     bootstrap_defrag_megabytes: int = 0
     """``--bootstrap-defrag-threshold-megabytes``: defragment at start if that frees this many MiB;
     0: never."""

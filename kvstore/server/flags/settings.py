@@ -152,7 +152,7 @@ def _convert(settings: Settings, report: Report) -> Config:
         discovery=checked(lambda: read_discovery(settings, read)),
         join=checked(lambda: read_join(read)),
         force_new_cluster=read.switch("force-new-cluster"),
-        bump_revision=checked(lambda: _bump_revision(read)) or 0,
+        bump_revision=checked(lambda: _bump_revision(read)),
         bootstrap_defrag_megabytes=read.number("bootstrap-defrag-threshold-megabytes"),
         unsafe_no_fsync=read.switch("unsafe-no-fsync"),
         memory_mlock=read.switch("memory-mlock"),
@@ -300,7 +300,9 @@ def _watch_progress(seconds: float) -> float:
     return max(seconds, MIN_WATCH_PROGRESS_INTERVAL_S) if seconds > 0 else seconds
 
 
-def _bump_revision(read: Reader) -> int:
+def _bump_revision(read: Reader) -> int | None:
+    if read.value("bump-revision") == "":
+        return None
     if (amount := read.number("bump-revision")) > MAX_BUMP:
         raise ConfigError(f"--bump-revision must be at most {MAX_BUMP}")
     return amount

@@ -9,7 +9,6 @@ from enum import Enum
 from typing import Final, NamedTuple, Protocol
 
 from kvstore.server.flags.reasons import REASONS
-from kvstore.server.mvcc.bump import FORCE_BUMP
 
 
 class Kind(Enum):
@@ -408,9 +407,9 @@ FLAGS: Final[tuple[Flag, ...]] = (
         "unsafe",
         _on("force-new-cluster", Kind.BOOL, "false",
              "restart as a one-member cluster, keeping this member's data; acts only once"),
-        _on("bump-revision", Kind.UINT, str(FORCE_BUMP),
-             "how far --force-new-cluster raises the revision if there were other voters; 0 keeps"
-             " the history"),
+        _on("bump-revision", Kind.UINT, "",
+             "how far --force-new-cluster raises the revision; 0 keeps the history; by default,"
+             " to a number that grows with the clock"),
         _on("unsafe-no-fsync", Kind.BOOL, "false",
              "skip fsync; only for tests, because a power cut can destroy the data"),
     ),

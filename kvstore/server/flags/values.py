@@ -126,4 +126,7 @@ def expected_form(flag: Flag, text: str) -> str:
 
 
 def default_value(flag: Flag) -> Value:
+    """Return the value of a flag that is not set. For a number without a default, that is ""."""
+    if flag.kind is Kind.UINT and not flag.default:
+        return ""
     return parse_value(flag, flag.default)

@@ -72,8 +72,8 @@ class Kind(IntEnum):
     DIR_INCARNATION = 22
     """Records a new incarnation of a member's data directory (`identity.values`)."""
     BUMP_REVISION = 23
-    """Raises the revision by its body, a decimal number (`bootstrap.force_new_cluster`). It needs
-    no new level: only a member that is alone writes it, and later members get a snapshot."""
+    """Raises the revision by its body, a decimal number (`mvcc.bump`). It needs no new level:
+    only a member that is alone, or the first leader after a restore, writes it."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from kvstore.server.apply.alarms import Alarms
 from kvstore.server.bbolt.page import LeafElement
 from kvstore.server.bbolt.reader import Bucket, Database
 from kvstore.server.lease.encoding import encode_id, encode_lease
+from kvstore.server.mvcc.bump import META_DUE, bump_in_file
 from kvstore.server.mvcc.compaction import META_SCHEDULED, NEVER, save_meta
 from kvstore.server.mvcc.keyvalue import (
     TOMBSTONE_KEY_SIZE,
@@ -52,7 +53,7 @@ class Loaded(NamedTuple):
 def load(
     database: Database,
     backend: Backend,
-    bump: int = 0,
+    bump: int | None = 0,
     progress: Progress = unreported,
     reached: int = 0,
 ) -> Loaded:
@@ -61,7 +62,8 @@ def load(
     Args:
         bump: if > 0, raise the store's revision by this much and mark everything up to there as
             compacted, so that no client takes an older state for a newer one (etcdutl's
-            ``--bump-revision`` with ``--mark-compacted``).
+            ``--bump-revision`` with ``--mark-compacted``). If None, do that too, and leave the rest
+            of the default bump to the first leader (`main.bump`).
         reached: the bump begins at this revision, if the database's is lower.
 
     Raises:
@@ -84,11 +86,15 @@ def load(
             " --bump-revision was cut short"
         )
     saved = max(newest.main, compacted, FIRST_REVISION)
-    revision = max(saved, reached) + bump if bump else saved
+    start = max(saved, reached)
+    amount = bump_in_file(start) if bump is None else bump
+    revision = start + amount if amount else saved
     if revision > schema.MAX_REVISION:
         raise SnapshotError(f"--bump-revision: revision {revision} is above the highest possible")
-    if bump:
+    if amount:
         compacted = revision
+    if bump is None:
+        save_meta(backend, META_DUE, compacted)
     if compacted != NEVER:
         # Leave META_FINISHED unset, so that the first compaction scans everything instead of
         # trusting what etcd has already removed.

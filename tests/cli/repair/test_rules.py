@@ -14,7 +14,7 @@ import pytest
 
 from kvstore.cli.local.record import Record
 from kvstore.pb import rpc_pb2
-from kvstore.server.mvcc.bump import DEFAULT_BUMP
+from kvstore.server.mvcc.bump import FIXED_BUMP
 from kvstore.testing import wait_until
 from tests.cli.here import run_here
 from tests.cli.repair.machine import PASSWORD, WAIT_S, Machine
@@ -278,7 +278,7 @@ def test_a_heal_refuses_an_old_copy_but_not_a_directory_that_was_away(started, p
         assert machine.run(*shlex.split(advice)).prints("All members serve")
     machine.fault("heal")
     with machine.client() as client:  # only a cluster that has lost writes skips revisions
-        assert (client.get(machine.write()).header.revision > DEFAULT_BUMP) == (put_back != "away")
+        assert (client.get(machine.write()).header.revision > FIXED_BUMP) == (put_back != "away")
 
 
 @pytest.mark.parametrize(

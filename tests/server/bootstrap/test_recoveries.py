@@ -1,6 +1,7 @@
 """A recovery never forks the cluster, and never gives one revision to two writes."""
 
 import shutil
+import time
 from dataclasses import replace
 from itertools import product
 
@@ -13,8 +14,8 @@ from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.bootstrap.flags import apply_flags
 from kvstore.server.bootstrap.restore import Restore, restore_member
 from kvstore.server.config.config import Config
-from kvstore.server.mvcc.bump import FORCE_BUMP, encode_bump
-from kvstore.server.node.request import Kind, encode
+from kvstore.server.mvcc.bump import bump_by_clock, decode_bump, encode_bump
+from kvstore.server.node.request import HEADER_SIZE, Kind, encode
 from tests.harness.hosts import start_all
 from tests.server.bootstrap.directories import config_for, has_run
 from tests.server.bootstrap.restoring import restore, save
@@ -111,14 +112,29 @@ def test_an_empty_database_is_opened_only_under_the_lock_and_is_nothing_to_force
     assert "found no data" in refusal(tmp_path, config)
 
 
-@pytest.mark.parametrize(
-    ("size", "amount", "is_bumped"), [(3, 7, True), (3, 0, False), (1, 7, False)]
-)
-def test_only_a_cluster_with_other_voters_is_bumped(tmp_path, size, amount, is_bumped):
-    config = replace(config_for(tmp_path), initial_cluster=THREE[:size])
+@pytest.mark.parametrize("amount", [7, 0])
+def test_an_explicit_bump_is_exact(tmp_path, amount):
+    config = replace(config_for(tmp_path), initial_cluster=THREE)
     has_run(config)
     forced = start(config, force_new_cluster=True, bump_revision=amount)
-    assert bumps(forced) == [encode(Kind.BUMP_REVISION, encode_bump(amount))] * is_bumped
+    assert bumps(forced) == [encode(Kind.BUMP_REVISION, encode_bump(amount))] * bool(amount)
+
+
+def test_a_force_adds_nothing_to_the_bump_of_a_restore_that_has_not_run(tmp_path, snapshot):
+    config = config_for(tmp_path)
+    restore_member(config, replace(snapshot, bump_revision=0))
+    assert bumps(start(config, force_new_cluster=True)) == []
+
+
+def test_a_force_counts_the_bump_that_an_earlier_one_has_left_unapplied(tmp_path):
+    config = replace(config_for(tmp_path), initial_cluster=THREE)
+    has_run(config)
+    start(config, force_new_cluster=True)
+    start(config)
+    before = bump_by_clock(0, time.time())
+    entries = bumps(start(config, force_new_cluster=True))
+    first, second = (decode_bump(data[HEADER_SIZE:]) for data in entries)
+    assert before <= first + second <= bump_by_clock(0, time.time())
 
 
 @pytest.mark.medium
@@ -170,14 +186,15 @@ def test_a_restored_member_does_not_serve_under_a_longer_list(tmp_path, snapshot
 @pytest.mark.medium
 def test_a_repaired_cluster_has_new_revisions_and_outlasts_its_forgotten_flag(hosts):
     m1, m2, m3 = hosts.cluster(3)
-    kept = m1.client.put("k", "kept").header.revision
+    m1.client.put("k", "kept")
     m1.stop()
     lost = m2.answers().client.put("k", "lost").header.revision
     m2.wipe(), m3.wipe()
     m1.flags.append("--force-new-cluster")
     m1.start().logs("--bump-revision=0").serves()
     assert m1.client.value("k") == "kept"
-    assert m1.client.put("new", "1").header.revision == kept + FORCE_BUMP + 1
+    new = m1.client.put("new", "1").header.revision
+    assert new > lost
     with pytest.raises(Compacted):
         next(iter(m1.client.events("k", start_revision=lost + 1)))
     m2.flags = []
@@ -188,7 +205,7 @@ def test_a_repaired_cluster_has_new_revisions_and_outlasts_its_forgotten_flag(ho
     assert "ready to serve" not in m1.log()
     start_all(m2)
     for host in (m1, m2):
-        assert host.answers().client.get("new").header.revision == kept + FORCE_BUMP + 1
+        assert host.answers().client.get("new").header.revision == new
     assert m1.client.hash_kv().hash == m2.client.hash_kv().hash
 
 
@@ -202,6 +219,44 @@ def test_a_default_restore_makes_a_running_mirror_read_again(hosts, tmp_path):
         restore(host, saved)
         assert host.start().serves().client.put("other", "").header.revision > lost
         assert mirror.wait_for(lambda: mirror.get("k") == "saved", 120)
+
+
+@pytest.mark.medium
+def test_members_that_are_restored_again_and_again_agree_on_new_revisions(hosts, tmp_path):
+    members = hosts.cluster(3)
+    first, second, late = members
+    first.client.put("k", "saved")
+    old = save(first, tmp_path / "old.db")
+    for path in (old, old, tmp_path / "new.db", old):
+        save(first, tmp_path / "new.db")
+        seen = first.client.put("k", "lost").header.revision
+        for host in members:
+            restore(host, path)
+        before = bump_by_clock(0, time.time())
+        start_all(first, second)
+        served = {host.client.get("k", serializable=True).header.revision for host in members[:2]}
+        served.add(late.start().serves().client.get("k", serializable=True).header.revision)
+        [revision] = served
+        assert seen < before <= revision <= bump_by_clock(0, time.time())
+        first.answers()
+    for host in members:
+        host.kill()
+    start_all(*members)
+    assert first.answers().client.get("k").header.revision == revision
+
+
+@pytest.mark.medium
+def test_a_copy_of_a_sole_member_that_is_forced_twice_gets_new_revisions(hosts, tmp_path):
+    [host] = hosts.cluster(1)
+    host.stop()
+    copy = shutil.copytree(host.data_dir, tmp_path / "copy")
+    seen = host.start().serves().client.put("k", "lost").header.revision
+    for _ in range(2):
+        host.wipe()
+        shutil.copytree(copy, host.data_dir, dirs_exist_ok=True)
+        host.start("--force-new-cluster").serves().answers()
+        assert host.client.get("k").header.revision > seen
+        seen = host.client.put("k", "lost").header.revision
 
 
 @pytest.mark.medium

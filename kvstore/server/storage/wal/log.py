@@ -52,6 +52,7 @@ from kvstore.server.storage.wal.replay import (
     Replay,
     Retention,
     Segment,
+    read_segment_header,
     replay,
     segment_name,
 )
@@ -521,7 +522,7 @@ class Wal:
     def _remove_temporary(self) -> None:
         """Remove the temporary files of an interrupted rotation or first start."""
         for name in _file_names(self._directory):
-            if name.endswith(_TEMPORARY) and _NAME.fullmatch(name.removesuffix(_TEMPORARY)):
+            if is_temporary(name):
                 path = f"{self._directory}/{name}"
                 try:
                     os.unlink(path)
@@ -532,6 +533,18 @@ class Wal:
 def _fits(tail: _Tail, payload: bytes) -> bool:
     """Whether a frame and the seal after it fit into a segment."""
     return tail.offset + largest_frame(len(payload)) + SEAL_BYTES <= tail.size
+
+
+def is_temporary(name: str) -> bool:
+    """Whether a file is a segment whose creation was interrupted."""
+    return name.endswith(_TEMPORARY) and bool(_NAME.fullmatch(name.removesuffix(_TEMPORARY)))
+
+
+def read_metadata(directory: str) -> bytes:
+    """Return the metadata of an existing log, which stays unchanged. Raises StorageError."""
+    path = f"{directory}/{_segment_names(directory)[0]}"
+    with closing(segment_files([path])) as files:
+        return read_segment_header(*next(files)).header.metadata
 
 
 def remove_log(directory: str) -> None:

@@ -209,7 +209,7 @@ def replay(files: Iterable[tuple[str, Content]], retention: Retention = WHOLE_LO
 
 
 def begin_segment(log: Replay, path: str, data: Content) -> None:
-    segment = _read_header(path, data)
+    segment = read_segment_header(path, data)
     _join(log, segment)
     log.segments.append(segment)
 
@@ -229,7 +229,7 @@ def replay_frames(log: Replay, data: Content, retention: Callable[[], Retention]
     log.trim(retention())
 
 
-def _read_header(path: str, data: Content) -> Segment:
+def read_segment_header(path: str, data: Content) -> Segment:
     """Check a segment's first frame, and its size."""
     chained_to = int.from_bytes(data[16:20], "little")
     first = read_frame(data, 0, 1, chained_to, HEADER_SALT)
