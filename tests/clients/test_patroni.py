@@ -16,6 +16,7 @@ import tempfile
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -24,6 +25,8 @@ import yaml
 
 from kvstore.cluster.processes.launch import free_ports, wait_until
 from tests.harness.cluster import Cluster
+from tests.harness.hosts import Hosts, start_all
+from tests.server.bootstrap.restoring import restore, save
 
 DEADLINE_S = 120.0
 TTL_S = 20
@@ -231,3 +234,35 @@ def test_a_replica_takes_over_when_the_leaders_host_dies(tmp_path: Path) -> None
             first.start()
             wait_until(has_role(first, "replica"), DEADLINE_S, "the first one comes back")
             assert second.role() == "primary"
+
+
+def test_running_hosts_follow_the_store_through_two_restores(tmp_path):
+    def leader_key():
+        return members[0].client.value("/service/batman/leader")
+
+    with Hosts(tmp_path) as hosts:
+        members = hosts.cluster(3)
+        with database([member.endpoint for member in members]) as (first, second):
+            first.start()
+            wait_until(has_role(first, "primary"), DEADLINE_S, "the first host leads")
+            second.start()
+            wait_until(has_role(second, "replica"), DEADLINE_S, "the second one follows")
+            saved = save(members[0], tmp_path / "saved.db")
+            for threshold in ("111", "122"):
+                for member in members:
+                    restore(member, saved)
+                start_all(*members)
+                config = json.loads(members[0].answers().client.value("/service/batman/config"))
+                config["postgresql"] = {"parameters": {"log_min_duration_statement": threshold}}
+                members[0].client.put("/service/batman/config", json.dumps(config))
+                for host in (first, second):
+                    wait_until(partial(has_setting, host, threshold), DEADLINE_S, "it is read")
+                wait_until(leader_key, DEADLINE_S, "a host leads")
+            leader, other = (first, second) if leader_key() == first.name else (second, first)
+            leader.die()
+            wait_until(has_role(other, "primary"), DEADLINE_S, "the other host takes over")
+
+
+def has_setting(host, milliseconds):
+    with contextlib.suppress(AssertionError):  # PostgreSQL restarts if its host is demoted
+        return host.sql("show log_min_duration_statement") == f"{milliseconds}ms"

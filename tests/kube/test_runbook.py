@@ -49,13 +49,15 @@ def test_kubernetes_returns_to_its_backup_and_expires_later_versions(tmp_path: P
         terminal.follow(blocks(PAGE, "Back up"))
         last_seen = create(control, "lost")
 
-    terminal.follow(blocks(PAGE, "Restore"))
-
-    with (
-        terminal.running(server),
-        running_apiserver(terminal, apiserver, tmp_path / "after") as control,
-    ):
-        assert control.kubectl("get", "configmaps", "-o", "name").split() == ["configmap/saved"]
-        assert create(control, "new") > BUMP
-        watch = f"{CONFIG_MAPS}?watch=1&timeoutSeconds=10&resourceVersion={last_seen}"
-        assert '"reason":"Expired"' in control.kubectl("get", "--raw", watch)
+    for folder in ("restored", "restored-again"):
+        terminal.follow(blocks(PAGE, "Restore"))
+        with (
+            terminal.running(server),
+            running_apiserver(terminal, apiserver, tmp_path / folder) as control,
+        ):
+            assert control.kubectl("get", "configmaps", "-o", "name").split() == ["configmap/saved"]
+            new = create(control, "new")
+            assert new > max(last_seen, BUMP)
+            watch = f"{CONFIG_MAPS}?watch=1&timeoutSeconds=10&resourceVersion={last_seen}"
+            assert '"reason":"Expired"' in control.kubectl("get", "--raw", watch)
+            last_seen = new
