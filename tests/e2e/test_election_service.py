@@ -11,6 +11,7 @@ import grpc
 import pytest
 
 from kvstore.pb import election_pb2
+from kvstore.pb.rpc_pb2 import LeaseLeasesRequest
 from tests.harness.client import Client
 from tests.harness.cluster import Cluster, reference_under_test
 from tests.harness.locks import WAIT_SECONDS, Locks, line, status_of, wait_for_line
@@ -196,6 +197,16 @@ def test_proclaim_writes_while_the_seat_is_held(client: Client, members: list[Lo
     client.delete(leader.key)
     assert status_of(members[1].proclaim(b"lost", leader)) == NOT_LEADER
     assert client.get(leader.key).count == 0
+
+
+def test_a_refused_proclamation_without_a_lease_leaves_none_behind(client, members):
+    def leases():
+        return {each.ID for each in client.call("Lease/LeaseLeases", LeaseLeasesRequest()).leases}
+
+    before = leases()
+    nobody = election_pb2.LeaderKey(name=b"unseated", key=b"unseated/1", rev=1)
+    assert status_of(members[0].proclaim(b"value", nobody)) == NOT_LEADER
+    assert leases() <= before or reference_under_test()
 
 
 def test_a_seat_is_its_revision_not_its_key(client: Client, members: list[Locks]) -> None:

@@ -21,6 +21,7 @@ from kvstore.server.containment import contain
 from kvstore.server.http2.sending import nothing
 from kvstore.server.mvcc.creation import created, first_created_steps
 from kvstore.server.mvcc.steps import Steps
+from kvstore.server.node.request import Kind
 from kvstore.server.services.core import Core
 from kvstore.server.services.queue import LocalWatch, WaitQueues, errors_as_unknown
 from kvstore.server.services.waiters import interval_of
@@ -68,6 +69,9 @@ class ElectionService:
         put = rpc_pb2.PutRequest(key=leader.key, value=value, lease=lease)
         response = await self._if_still_leader(call, leader, rpc_pb2.RequestOp(request_put=put))
         if not response.succeeded:
+            if not leader.lease:  # a refusal leaves nothing behind
+                revoke = rpc_pb2.LeaseRevokeRequest(ID=lease).SerializeToString()
+                await self._core.propose(Kind.LEASE_REVOKE, revoke, call)
             raise EtcdError(ELECTION_NOT_LEADER)
         return response.header
 
