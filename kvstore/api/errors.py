@@ -132,6 +132,12 @@ OUTCOME_UNKNOWN = _etcd(
 """Not an etcd error: etcd lets such a request fail with TIMEOUT."""
 UNHEALTHY = _etcd(_UNAVAILABLE, "unhealthy cluster")
 CORRUPT = _etcd(Code.DATA_LOSS, "corrupt cluster")
+DISPLACES_DATA = _etcd(
+    Code.DATA_LOSS,
+    "corrupt cluster: it was founded on empty disks, and a member has returned with older data."
+    " The members' logs say how to choose one of the two",
+)
+"""Not an etcd error: etcd goes on serving the empty store."""
 NOT_SUPPORTED_FOR_LEARNER = _etcd(_FAILED, "rpc not supported for learner")
 BAD_LEADER_TRANSFEREE = _etcd(_FAILED, "bad leader transferee")
 WRONG_DOWNGRADE_VERSION_FORMAT = _etcd(_INVALID, "wrong downgrade target version format")

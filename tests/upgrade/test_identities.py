@@ -2,8 +2,11 @@
 
 import pytest
 
+from kvstore.cli.main import main
+from kvstore.client import ClientError
 from kvstore.testing import wait_until
 from tests.harness.hosts import VOTES, WAIT_S, Host, Hosts, add_voter, start_all
+from tests.harness.returning_founder import assert_stopped, founded_anew
 from tests.harness.waiting_founder import HAS_MET, waiting_founder
 from tests.upgrade.versions import LAST_RELEASE, PRESENT, RELEASES
 
@@ -180,3 +183,20 @@ def test_the_previous_release_opens_the_directory_of_a_bound_founder(hosts, unpa
     run(unpacked(LAST_RELEASE), founder)
 
     assert founder.client.value("k") == "v"
+
+
+def test_a_founder_of_the_last_release_stops_an_empty_cluster_of_both_releases(hosts, unpacked):
+    members = m1, m2, m3 = hosts.founders(3)
+    run(unpacked(LAST_RELEASE), *members)
+    PRESENT.give_to(m1.member)
+    founded_anew(members)
+    m3.start()
+    assert_stopped(m1)
+    with pytest.raises(ClientError, match="corrupt cluster"):
+        m2.client.put("k", "v")
+
+    m3.unmount()
+    run(unpacked(LAST_RELEASE), m1)
+    assert main(["alarm", "disarm", f"--endpoints={m1.endpoint}"]) == 0
+    assert m1.client.put("k", "v")
+    assert m1.client.value("new") == "1"

@@ -77,7 +77,8 @@ async def _follow_first_advice(site: Site, down: list[Host]) -> bool:
             host.kill()
             set_flags(host, initial_advertise_peer_urls=tuple(former[1].split(",")))
         elif "--force-new-cluster" in host.advice:
-            await _force_new_cluster(site, host)
+            site.truth.count("advice: force")
+            await force_new_cluster(site, _choose_data(site, host))
         else:
             continue
         return True
@@ -105,14 +106,18 @@ async def replace(site: Site, host: Host) -> None:
     set_flags(host, join=site.join_flag(host))
 
 
-async def _force_new_cluster(site: Site, adviser: Host) -> None:
-    site.truth.count("advice: force")
+def _choose_data(site: Site, adviser: Host) -> Host:
     log_ends = {host: found for host in site.members if (found := _LOG_END.search(host.advice))}
     if not log_ends:
         raise Violation(f"wrong advice: nobody says who has the newest data: {adviser.advice}")
     chosen = max(log_ends, key=lambda host: tuple(map(int, log_ends[host].groups())))
     if "data you want to keep" in adviser.advice:
         chosen = site.random.choice(list(log_ends))
+    return chosen
+
+
+async def force_new_cluster(site: Site, chosen: Host) -> None:
+    """Force a new cluster from one member, and let the others join it on empty disks."""
     others = [host for host in site.members if host is not chosen]
     before = chosen.directory.cluster
     for host in site.members:

@@ -99,7 +99,8 @@ class Host(NamedMachine):
         """The process's exit message or, while it runs, its last logged reason for waiting."""
         if not self.up:
             return self.refusal or self.start_warning
-        return self.parts.identities.waiting.advice
+        identities = self.parts.identities
+        return identities.displacement.advice or identities.waiting.advice
 
     @property
     def listed_urls(self) -> tuple[str, ...]:

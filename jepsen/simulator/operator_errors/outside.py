@@ -18,6 +18,7 @@ from kvstore.testing.simulation.machines.aio import SimThread
 from kvstore.testing.simulation.machines.disk import Disk, DiskWriter
 from kvstore.testing.simulation.machines.machine import Machine
 from kvstore.testing.simulation.machines.node import COMMIT_S
+from kvstore.testing.simulation.machines.outside import unix_time
 
 
 class _Log(Disk):
@@ -58,6 +59,9 @@ class HostOutside:
 
     def processor_time(self) -> float:
         return 0.0
+
+    def unix_time(self) -> float:
+        return unix_time(self._host.loop.now)
 
     def next_iteration(self, work: Callable[[], None]) -> None:
         self._host.aio.call_later(0.0, work)

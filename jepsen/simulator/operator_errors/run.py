@@ -12,6 +12,7 @@ from jepsen.simulator.operator_errors import (
     founders,
     recoveries,
     repairs,
+    returns,
     rollbacks,
     upkeep,
     wrong_starts,
@@ -60,6 +61,8 @@ MISTAKES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
         recoveries.forgotten_force,
         recoveries.restored_database,
         recoveries.restored_one_by_one,
+        returns.returning_founder,
+        returns.harmless_return,
     )
 }
 """The catalogue, by name. It includes the correct maintenance of `upkeep`."""
@@ -68,6 +71,8 @@ DRAWN_APART: Final = (
     "forgotten-force",
     "restored-database",
     "restored-one-by-one",
+    "returning-founder",
+    "harmless-return",
 )
 """Mistakes whose turn comes from a random stream of their own. Add each new one here: a longer list
 to shuffle would change the course of every saved seed."""

@@ -40,6 +40,7 @@ class Site:
     Attributes:
         members: the hosts that should be serving.
         random: the random stream of the current mistake.
+        is_idle: whether the clients pause.
     """
 
     def __init__(
@@ -51,6 +52,7 @@ class Site:
         self.name = name
         self.random = random
         self.members: list[Host] = []
+        self.is_idle = False
 
     def chance(self, share: float = 0.5) -> bool:
         return self.random.random() < share
@@ -164,7 +166,8 @@ class Site:
         """Keep writing and reading through random serving hosts, of any cluster."""
         while True:
             await asyncio.sleep(random.expovariate(1 / THINK_S))
-            if serving := [host for host in self.hosts.all if host.serves]:
+            serving = [host for host in self.hosts.all if host.serves]
+            if serving and not self.is_idle:
                 await random.choice((self.write, self.write, self.read))(random.choice(serving))
 
     def isolate(self, some: Sequence[Host]) -> None:

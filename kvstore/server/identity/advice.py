@@ -10,6 +10,7 @@ from typing import Final
 
 from kvstore.server.formats import UPGRADE_STEP
 from kvstore.server.identity.decisions import Decision
+from kvstore.server.identity.displacement import is_displaced_by
 from kvstore.server.identity.founding import are_rival_foundings
 from kvstore.server.identity.values import Identity, Introduction
 from kvstore.server.identity.view import View
@@ -36,6 +37,11 @@ UPDATE_FIRST: Final = (
 FORCED_BEFORE: Final = (
     "--force-new-cluster has already acted on this directory. To force another cluster, first start"
     " this member once without the flag"
+)
+CLAIMS_PLACE: Final = (
+    "it has older data than this cluster, which was founded on empty disks. If it runs at the peer"
+    " URL of a founder that has never run here, this cluster stops serving, and logs how to choose."
+    " Otherwise it is a copy: stop it"
 )
 _FORK_CAUSE: Final = (
     "they have committed different entries, because data directories were put back to earlier"
@@ -122,6 +128,13 @@ def explain(
                 " committed an entry. Start the members that are down: the founding that gets a"
                 " majority takes in the members of the other"
             )
+        case Decision.REFUSE_OTHER_CLUSTER_INCARNATION if (
+            is_displaced_by(view.own, theirs) and not view.is_empty and not has_quorum
+        ):
+            return (
+                "it belongs to a cluster that was founded on empty disks while this member was"
+                f" away with the older data. {choose_data('this member')}"
+            )
         case Decision.REFUSE_OTHER_CLUSTER_INCARNATION | Decision.REFUSE_OTHER_SEED:
             return _explain_other_data(view.own, theirs, has_quorum)
         case Decision.REFUSE_RESTORED_AGAIN:
@@ -137,6 +150,29 @@ def explain(
                 " state. Check that its disk is mounted"
             ) + (f". If its data is lost, {_REPLACE_PEER}" if has_quorum else "")
     return _FIXED_MESSAGES[decision]
+
+
+def stopped_for_data(urls: Sequence[str]) -> str:
+    """Return the message of a cluster whose missing founders at `urls` have returned with data."""
+    holder = f"the member at {' and '.join(urls)}"
+    return (
+        f"this cluster serves no data, because it was founded on empty disks, and {holder} has"
+        f" returned with older data. {choose_data(holder)}"
+    )
+
+
+def choose_data(holder: str) -> str:
+    """Return the two choices between a cluster that began empty and a `holder` of older data."""
+    return (
+        "Nothing is lost yet: choose one of the two. To keep the older data, stop the members of"
+        " the new cluster, and move their data directories and any --wal-dir aside. If you still"
+        " have their old disks, mount those and start them again. Otherwise, if the members with"
+        " the older data serve, start the others with --join and --join-replace. If they have no"
+        f" quorum, {_force_steps('the one of them with the longest log')}."
+        f" To keep the new cluster instead, stop {holder}, and move its data directory and any"
+        " --wal-dir aside. Then run `kvstore alarm disarm` at the new cluster, and start that"
+        " member with --join"
+    )
 
 
 def _is_founding_undecided(view: View, theirs: Introduction) -> bool:

@@ -26,8 +26,8 @@ Now let a second incarnation commit its first entry. That takes a majority of th
 Each of their directories entered it while it had no commit, and so was not bound to the first one.
 A second cluster thus needs a majority of directories that were wiped, or had never been admitted,
 and that had not met the first cluster since. Nothing tells these from the founders of a new
-cluster, so this limit remains. A bound directory may join them afterwards: they serve without it,
-and it has no entry to lose. Three kinds of contact bind nobody:
+cluster, until a member returns with the data (`displacement`). A bound directory may join them:
+they serve without it, and it has no entry to lose. Three kinds of contact bind nobody:
 
 - A restored directory meets a cluster that would not admit it. It is meant to replace that one.
 - A first start is refused before it has created a directory (`bootstrap.join.check_new`).
@@ -68,11 +68,13 @@ class Founding:
         founders: Collection[int],
         draw: Callable[[], int],
         election_s: float = 1.0,
+        unix_time: Callable[[], float] = lambda: 0.0,
     ) -> None:
         self.drawn: ClusterIncarnation | None = None
         self._own_id = own_id
         self._founders = frozenset(founders)
         self._draw = draw
+        self._unix_time = unix_time
         self._seen: dict[int, tuple[Identity, float]] = {}
         self._postponed_until = 0.0
         self._pledge_s = max(PLEDGE_S, PLEDGE_ELECTIONS * election_s)
@@ -149,7 +151,8 @@ class Founding:
         if 1 + sum(each.pledge == pledge for each in peers.values()) < majority:
             return own
         nonces = tuple(sorted((i, each.dir_incarnation.nonce) for i, each in present.items()))
-        self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=nonces)
+        now_ms = max(0, int(self._unix_time() * 1000))
+        self.drawn = ClusterIncarnation(self._draw(), seed=seed, founders=nonces, founded_ms=now_ms)
         return replace(own, cluster_incarnation=self.drawn)
 
 
@@ -180,18 +183,18 @@ def has_lost_founding(
     # If the id has been used, this directory is a wiped or restored one, and must be refused.
     is_id_used = winner.started or winner.removed
     is_id_free = not is_id_used and winner.recorded in (None, founder.dir_incarnation)
-    return is_unused and _committed_cluster(winner) != 0 and is_id_free
+    return is_unused and committed_cluster(winner) != 0 and is_id_free
 
 
 def give_up(founder: Identity, winner: Introduction) -> Identity:
     """Return the identity of a founder that `has_lost_founding`."""
-    pledge = WHOLE_CLUSTER, _committed_cluster(winner)
+    pledge = WHOLE_CLUSTER, committed_cluster(winner)
     return replace(founder, cluster_incarnation=None, pledge=pledge)
 
 
 def bind(own: Identity, theirs: Introduction, decision: Decision) -> Identity:
     """Return a new directory's identity after a meeting, bound to the peer's cluster if due."""
-    cluster = _committed_cluster(theirs)
+    cluster = committed_cluster(theirs)
     is_late_founder = own.seed is not None and decision.action is Action.WAIT
     must_defer = own.seed == NO_DATA or is_late_founder
     if cluster and must_defer and not own.met_cluster:
@@ -203,10 +206,10 @@ def _may_enter(own: Identity, theirs: Introduction) -> bool:
     """Return whether a new directory may accept an admission to the peer's cluster incarnation."""
     incarnation = theirs.identity.cluster_incarnation
     has_met_it = incarnation is not None and incarnation.id == own.met_cluster
-    return not own.met_cluster or has_met_it or _committed_cluster(theirs) != 0
+    return not own.met_cluster or has_met_it or committed_cluster(theirs) != 0
 
 
-def _committed_cluster(theirs: Introduction) -> int:
+def committed_cluster(theirs: Introduction) -> int:
     """Return the id of the peer's cluster incarnation if it reports a commit there, or else 0."""
     incarnation = theirs.identity.cluster_incarnation
     has_committed = theirs.committed.log_index > FIRST_INDEX

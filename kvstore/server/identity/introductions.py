@@ -62,6 +62,7 @@ class Introductions:
             elsewhere=urls_to_relay(self.accepted),
             offered=offer(view, peer, applicant) if applicant else 0,
             logged=last_logged(view, peer) if info and not info.started else None,
+            has_data=not view.is_empty,
         )
 
     def has_quorum_without(self, view: View, peer: int) -> bool:

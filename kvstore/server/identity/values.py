@@ -55,12 +55,15 @@ class ClusterIncarnation:
         inherited: the cluster was founded by a release without identities.
         seed: a digest of the cluster's initial data.
         founders: (member id, nonce) of the directories that are admitted from the start.
+        founded_ms: the Unix time of the founding, which a forced cluster keeps. It is 0 if a
+            release up to 0.12.0 has founded the cluster, or has passed on or stored this value.
     """
 
     id: int
     inherited: bool = False
     seed: str = NO_DATA
     founders: tuple[tuple[int, int], ...] = ()
+    founded_ms: int = 0
 
 
 UNNAMED: Final = ClusterIncarnation(0, inherited=True)
@@ -100,6 +103,11 @@ class Identity:
     def met_cluster(self) -> int:
         """The id of the committed cluster incarnation that this directory is bound to, or 0."""
         return self.pledge[1] if self.pledge and self.pledge[0] == WHOLE_CLUSTER else 0
+
+    @property
+    def founded_ms(self) -> int:
+        """When this directory's cluster was founded; 0 if that is unknown."""
+        return self.cluster_incarnation.founded_ms if self.cluster_incarnation else 0
 
     @property
     def is_unused(self) -> bool:
@@ -160,6 +168,7 @@ class Introduction:
         offered: the nonce of the directory that the sender admits provisionally, or 0. Releases up
             to 0.7.0 omit this field and the next.
         logged: the last incarnation of the receiver's id in the sender's log, unless `started`.
+        has_data: the sender's store may have been written to. Releases up to 0.12.0 omit this.
     """
 
     identity: Identity
@@ -176,6 +185,7 @@ class Introduction:
     elsewhere: tuple[tuple[int, str], ...] = ()
     offered: int = 0
     logged: DirectoryIncarnation | None = None
+    has_data: bool = True
 
 
 WITHOUT_IDENTITY: Final = Introduction(Identity(0, DirectoryIncarnation(0, 0), UNNAMED), process=0)
@@ -224,6 +234,7 @@ def decode_introduction(data: bytes) -> Introduction:
             tuple((parse_uint64(member), str(url)) for member, url in record["elsewhere"]),
             parse_uint64(record.get("offered", 0)),
             _parse_optional_incarnation(record.get("logged")),
+            bool(record.get("has_data", True)),
         )
     except (KeyError, TypeError, RecursionError) as error:
         raise ValueError(f"not an introduction: {error!r}") from None
@@ -256,7 +267,8 @@ def _parse_cluster_incarnation(record: Any) -> ClusterIncarnation:
     founders = tuple(map(parse_pair, record["founders"]))
     inherited = bool(record["inherited"])
     seed = str(record["seed"])
-    return ClusterIncarnation(parse_uint64(record["id"]), inherited, seed, founders)
+    founded_ms = parse_uint64(record.get("founded_ms", 0))
+    return ClusterIncarnation(parse_uint64(record["id"]), inherited, seed, founders, founded_ms)
 
 
 def _parse_position(record: Any) -> Position:

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from kvstore.api.errors import EtcdError
 from kvstore.api.version import VERSION, versions
-from kvstore.server.client_port.router import GrpcRouter
+from kvstore.server.client_port.router import GrpcRouter, require_voter
 from kvstore.server.config.config import Config
 from kvstore.server.formats import LEVEL
 from kvstore.server.identity.advice import removed
@@ -83,10 +83,17 @@ class Membership:
             fields = {"cluster-level": cluster.decided_level, "supported-level": LEVEL}
             log.info("cluster level", extra=fields)
         self._transport.set_peers({i: info.peer_urls for i, info in cluster.members.items()})
-        self._router.learner = core.member.raft.is_learner
+        self._restrict_clients()
         if self._own_id in cluster.removed:
             self.retirement.applied(core.loop.time())
         self._identities.changed()
+
+    def _restrict_clients(self) -> None:
+        displacement = self._identities.displacement
+        if displacement.founders:
+            self._router.restrict(displacement.refuse_data)
+        else:
+            self._router.restrict(require_voter if self._core.member.raft.is_learner else None)
 
     def told_removed(self, by: int) -> None:
         """Note that another member refuses this one because it was removed."""
@@ -105,6 +112,7 @@ class Membership:
         """Raise the cluster level if possible, and advance this member's own removal (CLU-11)."""
         self.decide_level()
         self._identities.tick(now)
+        self._restrict_clients()
         retirement = self.retirement
         voters = [info.id for info in self._cluster.voters() if info.id != self._own_id]
         retirement.note_leader(self._core.member.raft.leader, voters)

@@ -55,6 +55,9 @@ class Outside(Protocol):
     def processor_time(self) -> float:
         """Return the scheduler's clock, in seconds. It advances even within a loop iteration."""
 
+    def unix_time(self) -> float:
+        """Return the seconds since 1970, by this machine's clock."""
+
     def next_iteration(self, work: Callable[[], None]) -> None:
         """Run `work` in the loop's next iteration, after the input that has arrived by then."""
 
@@ -92,6 +95,7 @@ class Machine:
         self._loop = asyncio.get_running_loop()
 
     processor_time = staticmethod(time.perf_counter)
+    unix_time = staticmethod(time.time)
 
     def save_identity(self, snap_dir: Path, identity: Identity) -> None:
         identity_file.save(snap_dir, identity)

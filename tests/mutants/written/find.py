@@ -34,6 +34,8 @@ INVARIANTS: Final[tuple[tuple[str, str], ...]] = (
     ("a recovery never forks", r"a recovery forks|a refused start has changed"),
     ("those that serve together agree", r"members that serve together differ"),
     ("only a quorum stops a serving member", r"has no quorum, and stops"),
+    ("an empty cluster yields to older data", r"serves in the place of older data"),
+    ("no stranger stops a healthy cluster", r"stops a healthy cluster"),
     ("the advice works", r"wrong advice"),
     ("data and --join agree", r"--join answers for another"),
     ("election safety", r"election safety"),

@@ -20,7 +20,7 @@ from tests.mutants.patches import Patches
 
 TOPICS: Final = ("elections", "log", "members", "reads", "node", "peer", "storage", "mvcc", "txn",
                  "watch", "lease", "server", "client_port", "users", "scheduling",
-                 "identity", "recoveries", "rollbacks", "queues")  # fmt: skip
+                 "identity", "recoveries", "rollbacks", "queues", "displacement")  # fmt: skip
 """Modules of this package that contain mutants."""
 
 

@@ -19,7 +19,7 @@ from kvstore.server.identity.values import (
 from kvstore.server.membership.incarnation import DirectoryIncarnation
 from kvstore.server.membership.terms import Position
 
-CLUSTER_INCARNATION = ClusterIncarnation(104, True, FORCED, ((105, 106),))
+CLUSTER_INCARNATION = ClusterIncarnation(104, True, FORCED, ((105, 106),), 107)
 IDENTITY = Identity(
     101,
     DirectoryIncarnation(102, 103),
@@ -34,7 +34,7 @@ IDENTITY = Identity(
 )
 STORED = (
     b'{"directory":101,"claim":[102,103],"history":{"id":104,"inherited":true,"seed":"forced",'
-    b'"founders":[[105,106]]},"seed":"s","pledge":[108,109],"urls":["u","v"],'
+    b'"founders":[[105,106]],"founded_ms":107},"seed":"s","pledge":[108,109],"urls":["u","v"],'
     b'"moved":true,"earlier":[110,111],"provisional":true,"forced":true}'
 )
 INTRODUCTION = Introduction(
@@ -52,13 +52,14 @@ INTRODUCTION = Introduction(
     elsewhere=((122, "w"),),
     offered=123,
     logged=DirectoryIncarnation(124, 125),
+    has_data=False,
 )
 SENT = (
     b'{"identity":%s,"process":112,"recorded":[113,114],"granted":115,"voters":116,"started":true,'
     b'"removed":true,"connected":117,"committed":[118,119],"answer":[120,121],"has_quorum":true,'
-    b'"elsewhere":[[122,"w"]],"offered":123,"logged":[124,125]}' % STORED
+    b'"elsewhere":[[122,"w"]],"offered":123,"logged":[124,125],"has_data":false}' % STORED
 )
-OPTIONAL = {"offered": 0, "logged": None, "provisional": False, "forced": True}
+OPTIONAL = {"offered": 0, "logged": None, "provisional": False, "forced": True, "has_data": True}
 
 
 def test_every_field_keeps_its_name_and_form():
@@ -106,7 +107,7 @@ def test_the_flag_counts_as_left_over_in_a_cluster_that_an_earlier_release_force
 
 
 def test_every_number_is_an_unsigned_integer_of_64_bits():
-    for number in (*range(101, 107), *range(108, 126)):
+    for number in range(101, 126):
         for good in (0, 2**64 - 1):
             data = SENT.replace(b"%d" % number, b"%d" % good)
             assert encode(decode_introduction(data)) == data

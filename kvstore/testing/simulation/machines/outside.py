@@ -37,6 +37,12 @@ CHECKPOINT_INTERVAL_S = 0.5
 """The interval between lease checkpoints. It is short, so that most leases get one."""
 WATCH_QUEUE = 4
 """How many responses a watch stream may queue. It is small, so that watchers fall behind."""
+START_UNIX_S = 1_800_000_000
+"""The date at which every simulation begins, in January 2027."""
+
+
+def unix_time(now: float) -> float:
+    return START_UNIX_S + now
 
 
 class SimOutside:
@@ -51,6 +57,9 @@ class SimOutside:
 
     def processor_time(self) -> float:
         return self._processor.spent_s
+
+    def unix_time(self) -> float:
+        return unix_time(self._node.loop.now)
 
     def next_iteration(self, work: Callable[[], None]) -> None:
         # A real event loop polls sockets and timers every iteration; this one only if time passes.
