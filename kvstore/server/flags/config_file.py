@@ -20,6 +20,7 @@ from yaml.composer import Composer
 from yaml.constructor import SafeConstructor
 
 from kvstore.server.config.config import ConfigError, Report, fail
+from kvstore.server.flags.blanks import note_blank_keys
 from kvstore.server.flags.deprecated import DEPRECATED_BY_CONFIG_KEY
 from kvstore.server.flags.ignored import before_correcting, flag_meant, is_lost, plain_name
 from kvstore.server.flags.table import BY_CONFIG_KEY, BY_NAME, Flag, Kind, Status
@@ -112,6 +113,12 @@ def _add_documents(settings: Settings, nodes: list[Node], report: Report) -> Non
     for key, node in unused:
         for leaf in _leaves(key, node, seen):
             _refuse_if_lost(settings, *leaf, report)
+    top = merged_pairs(documents[0]) if documents and isinstance(documents[0], MappingNode) else ()
+    note_blank_keys(settings, {_key(key).lower(): _has_value(node) for key, node in top})
+
+
+def _has_value(node: Node) -> bool:
+    return not _is_null(node) and node.value != ""
 
 
 def _leaves(key: str, node: Node, seen: set[Node]) -> Iterator[tuple[str, Node]]:

@@ -14,6 +14,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kvstore.server.config.config import ConfigError, Report, fail
+from kvstore.server.flags.blanks import note_blank_flags
 from kvstore.server.flags.deprecated import DEPRECATED, DEPRECATED_BY_ENV, move_to_successors
 from kvstore.server.flags.ignored import (
     VITAL,
@@ -134,6 +135,7 @@ def read_settings(
         _add_environment(settings, environment, report)
         move_to_successors(settings, report)
         _refuse_misspelt(settings, environment, report)
+        note_blank_flags(settings, environment)
     return settings
 
 
@@ -146,7 +148,9 @@ def _read_file_alone(
     settings = config_file.read_config_file(path, problems.append)
     move_to_successors(settings, problems.append)
     # What a faulty file would overrule is not known yet.
-    for problem in problems or _overruled(settings, command_line, environment):
+    problems = problems or _overruled(settings, command_line, environment)
+    for problem in problems:
+        settings.blanks.clear()  # the problem may be the reason for a blank
         report(problem)
     return settings
 

@@ -75,9 +75,8 @@ def test_a_config_file_may_be_named_by_a_variable(path: Path) -> None:
     assert build_config(settings).name == "m1"
 
 
-def test_an_empty_config_file_means_the_defaults(path: Path) -> None:
-    assert load(path, "") == Config()
-    assert load(path, "name:\nclient-transport-security:\n") == Config()
+def test_keys_without_a_value_mean_the_defaults(path: Path) -> None:
+    assert load(path, "log-level:\nclient-transport-security:\n") == Config()
 
 
 def test_the_sample_shape_of_etcd_with_defaults_is_accepted(path: Path) -> None:

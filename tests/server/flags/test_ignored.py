@@ -203,7 +203,8 @@ def test_a_config_file_under_the_wrong_flag_is_refused():
 
 
 @given(
-    st.sampled_from(["", "client", "peer", "headless", *sorted(VITAL)]), st.sampled_from([None, ""])
+    st.sampled_from(["", "client", "peer", "headless", *sorted(VITAL)]),
+    st.sampled_from([None, "wal-dir:"]),
 )
 def test_the_variables_that_kubernetes_sets_for_any_service_are_harmless(service, file):
     prefix = f"etcd-{service}".rstrip("-").upper().replace("-", "_")
@@ -218,7 +219,7 @@ def test_the_variables_that_kubernetes_sets_for_any_service_are_harmless(service
     assert load(file=file, **{f"{prefix}_{ending}": "2379" for ending in endings}) == Config()
 
 
-@pytest.mark.parametrize("file", [None, ""])
+@pytest.mark.parametrize("file", [None, "wal-dir:"])
 def test_the_variables_of_other_programs_are_harmless(file):
     assert load(file=file, **{f"ETCD_{name}": "3" for name in OF_OTHER_PROGRAMS}) == Config()
 
