@@ -150,9 +150,14 @@ def ignored_tls_variable(environment: Mapping[str, str]) -> str:
 
 def require_no_other_cluster(environment: Mapping[str, str]) -> None:
     """Raise InvalidSetting if the default endpoint would stand in for the cluster of a variable."""
+    variable = variable_of("endpoints")
     problem = misnamed_variable(environment, "endpoints", "discovery_srv")
-    if problem and not environment.get(variable_of("endpoints")):
-        raise InvalidSetting(f"{problem}; list the members in {variable_of('endpoints')}")
+    if problem and not environment.get(variable):
+        raise InvalidSetting(f"{problem}; list the members in {variable}")
+    if environment.get(variable) == "":  # as after `export ETCDCTL_ENDPOINTS=$UNSET`
+        raise InvalidSetting(
+            f"{variable} is empty; list the members in it, or unset it to use {DEFAULTS.endpoints}"
+        )
 
 
 def _keepalive_options(flags: ConnectionFlags) -> Options:
@@ -169,7 +174,9 @@ def _keepalive_options(flags: ConnectionFlags) -> Options:
 
 
 def from_environment(environment: Mapping[str, str], tls: Tls | None = None) -> Settings:
-    """Read etcdctl's variables. An empty one counts as unset. Raises InvalidSetting.
+    """Read etcdctl's variables. Raises InvalidSetting.
+
+    An empty variable counts as unset, except for the endpoints.
 
     Args:
         tls: the files that the caller will use instead of those in the variables.

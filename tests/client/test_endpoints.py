@@ -95,8 +95,19 @@ def test_a_unix_socket(tmp_path):
             assert client.get("k").count == 0
 
 
+@pytest.mark.parametrize("blank", ["", " ", ","])
+def test_blank_endpoints_never_mean_the_default(blank, monkeypatch):
+    with pytest.raises(InvalidSetting, match=r"is empty|no endpoint"):
+        parse_endpoints(from_environment({"ETCDCTL_ENDPOINTS": blank}).endpoints)
+    with pytest.raises(InvalidSetting, match="no endpoint"):
+        Client(blank)
+    monkeypatch.setenv("ETCDCTL_ENDPOINTS", blank)
+    with pytest.raises(InvalidSetting, match=r"is empty|no endpoint"):
+        Client()
+
+
 def test_variables():
-    unset = from_environment({"ETCDCTL_ENDPOINTS": "", "ETCDCTL_DIAL_TIMEOUT": ""})
+    unset = from_environment({"ETCDCTL_DIAL_TIMEOUT": ""})
     assert (unset.endpoints, unset.dial_timeout_s) == ("127.0.0.1:2379", 2)
     assert from_environment({"ETCDCTL_COMMAND_TIMEOUT": "1m500ms"}).timeout_s == 60.5
     assert from_environment({"ETCDCTL_ENDPOINTS": '"a:1",b:2'}).endpoints == "a:1,b:2"
