@@ -1,7 +1,7 @@
 """Fetch a snapshot from a running server, of this project or etcd, into a file.
 
-The file gets its name only once it is complete, has its digest, and is durable. On standard
-output, the digest lets the reader detect an incomplete snapshot.
+The file gets its name only once it is complete, has its digest, and is durable. It never replaces a
+backup that has more. On standard output, the digest lets the reader detect an incomplete snapshot.
 """
 
 import argparse
@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 import grpc
+from google.protobuf import text_format
 
 from kvstore.api.errors import NO_LEADER
 from kvstore.cli.connection import connect, settings_of
@@ -29,6 +30,7 @@ from kvstore.client import (
 )
 from kvstore.dashboard.monitor.silence import explain_silence
 from kvstore.pb import rpc_pb2
+from kvstore.server.snapshot.comparison import loss_by_replacing
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import DIGEST_BYTES, SECTOR_BYTES, STANDARD_STREAM, has_digest
 from kvstore.server.snapshot.progress import Progress, unreported
@@ -44,7 +46,7 @@ def save(options: argparse.Namespace, waiting: Waiting, progress: Progress = unr
 
     Raises:
         SnapshotError: the server cannot be reached or stops early, or its data is damaged or
-            may be stale.
+            may be stale, or the file has data that the server lacks.
         OSError: the file cannot be written.
     """
     if is_standard_output(options.filename):
@@ -60,7 +62,13 @@ def save(options: argparse.Namespace, waiting: Waiting, progress: Progress = unr
             raise SnapshotError(f"the folder {target.parent} does not exist: create it") from None
         except OSError as error:
             raise SnapshotError(f"cannot write into {target.parent}: {error.strerror}") from None
-        return _fetch(options, waiting, file, progress)
+        version = _fetch(options, waiting, file, progress)
+        if loss := loss_by_replacing(options.filename, file.name):
+            raise SnapshotError(
+                f"{target} was kept, because {loss}. Check that {options.endpoints} runs on the"
+                " right data. To save it all the same, name another file, or move this one aside"
+            )
+        return version
 
 
 def is_standard_output(name: str) -> bool:
@@ -81,12 +89,30 @@ def _current_snapshot(client: Client, endpoint: str) -> Iterator[rpc_pb2.Snapsho
             raise
         except ClientError as error:
             raise _may_be_behind(endpoint, error) from error
-    responses = client.snapshot(require_leader=True)
+    if _is_blamed(client.status()):
+        raise SnapshotError(
+            f"a CORRUPT alarm says that the data of {endpoint} may be damaged. Save from a member"
+            " that `kvstore alarm list` does not name, or pass --stale to save what this one has"
+        )
+    responses = client.snapshot()
     try:
         yield from islice(responses, 1)
     except Unavailable as error:
         raise _may_be_behind(endpoint, error) from error
     yield from responses
+
+
+def _is_blamed(status: rpc_pb2.StatusResponse) -> bool:
+    """Return whether a CORRUPT alarm names this member, or has the id 0, which may mean any.
+
+    The status has the alarms in protobuf's text format. A learner does not serve the Alarm call.
+    """
+    for text in status.errors:
+        with suppress(text_format.ParseError):
+            alarm = text_format.Parse(text, rpc_pb2.AlarmMember())
+            if alarm.alarm == rpc_pb2.CORRUPT and alarm.memberID in (0, status.header.member_id):
+                return True
+    return False
 
 
 def _may_be_behind(endpoint: str, error: grpc.RpcError) -> SnapshotError:
@@ -120,7 +146,11 @@ def _fetch(
         try:
             waiting.log_in(client)
             waiting.until_ready(client, endpoint)
-            responses = client.snapshot() if options.stale else _current_snapshot(client, endpoint)
+            responses = (
+                client.snapshot(require_leader=False)
+                if options.stale
+                else _current_snapshot(client, endpoint)
+            )
             for response in responses:
                 # The digest is the stream's last 32 bytes, and does not cover itself.
                 blob = response.blob  # each access copies it

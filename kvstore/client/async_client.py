@@ -308,12 +308,13 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         with contextlib.suppress(Compacted):
             await self._send("KV/Compact", request)
 
-    def snapshot(self, *, require_leader: bool = False) -> AsyncGenerator[rpc_pb2.SnapshotResponse]:
+    def snapshot(self, *, require_leader: bool = True) -> AsyncGenerator[rpc_pb2.SnapshotResponse]:
         """Yield a member's snapshot in chunks. To save it, append each chunk's `blob` to a file.
 
         Args:
-            require_leader: refuse a member without a leader, whose data may be stale. A member of
-                kvstore then also catches up with its leader first.
+            require_leader: use only a member that has a leader. A member of kvstore then also
+                catches up with its leader first. Pass False to rescue the data of a member without
+                a quorum, which may be stale.
 
         Raises:
             Unavailable: the download was interrupted, so the file is incomplete.

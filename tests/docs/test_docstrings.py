@@ -23,7 +23,7 @@ def test_both_clients_have_the_methods_that_the_page_shows():
 
 
 def test_a_blocking_wrapper_is_not_shown_as_async():
-    expected = "\nsnapshot(*, require_leader: bool = False) -> Iterator[SnapshotResponse]\n"
+    expected = "\nsnapshot(*, require_leader: bool = True) -> Iterator[SnapshotResponse]\n"
     assert expected in signature("snapshot", Client.snapshot)
     assert "\nstatus() ->" in signature("status", Client.status)
     assert "\nasync status() ->" in signature("status", AsyncClient.status)

@@ -123,10 +123,29 @@ class Bucket:
             return iter([(self._inline, self._inline.leaf_elements())])
         return self._below(self._root, b"", None, self._depth, visit)
 
+    def last_up_to(self, key: bytes) -> LeafElement | None:
+        """Return the last element whose key is at most `key`. Raises `BoltDamaged`."""
+        leaves = (
+            self.leaves()
+            if self._inline is not None
+            else self._below(self._root, b"", None, self._depth, None, only=key)
+        )
+        lower = [each for _, elements in leaves for each in elements if each[0] <= key]
+        return lower[-1] if lower else None
+
     def _below(
-        self, number: int, low: bytes, high: bytes | None, depth: int, visit: Visit | None
+        self,
+        number: int,
+        low: bytes,
+        high: bytes | None,
+        depth: int,
+        visit: Visit | None,
+        only: bytes | None = None,
     ) -> Iterator[tuple[Page, list[LeafElement]]]:
-        """Yield the leaves at and below a page. All their keys must lie in [low, high)."""
+        """Yield the leaves at and below a page. All their keys must lie in [low, high).
+
+        With `only`, yield just the leaf whose range has that key.
+        """
         page = self._database.page(number)
         if visit is not None:
             visit(page)
@@ -141,7 +160,8 @@ class Bucket:
             children = page.branch_elements(low, high)
             ends = [*(key for key, _ in children[1:]), high]
             for (key, child), end in zip(children, ends, strict=True):
-                yield from self._below(child, key, end, depth + 1, visit)
+                if only is None or (key <= only and (end is None or only < end)):
+                    yield from self._below(child, key, end, depth + 1, visit, only)
         else:
             raise BoltDamaged(number, f"neither a branch nor a leaf page (kind {page.kind:#x})")
 

@@ -9,7 +9,7 @@ import mmap
 import os
 import shutil
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import BinaryIO, Final, cast
 
@@ -76,14 +76,16 @@ def open_snapshot(
     check_digest: bool = True,
     scratch: str | None = None,
     progress: Progress = unreported,
+    on_missing_digest: Callable[[], object] = lambda: None,
 ) -> Iterator[Database]:
     """Open a snapshot for reading: a file, a pipe, or standard input if `path` is ``-``.
 
     Args:
         digest_needed: refuse a file without a digest.
-        check_digest: refuse a file with a wrong digest.
+        check_digest: refuse a file with a wrong digest, or whose size shows that it has lost one.
         scratch: where a pipe is stored and a database of ours is converted; by default the
             temporary directory.
+        on_missing_digest: called after the caller has read a database that has no digest.
 
     Raises:
         SnapshotError: the file is refused or is not a database; the text names it.
@@ -108,6 +110,11 @@ def open_snapshot(
                 f"{path}: snapshot missing hash but --skip-hash-check=false. The file is cut short"
                 " or not a snapshot, unless it is a copy of a member's db file"
             )
+        elif check_digest and size % SECTOR_BYTES and _begins_like_etcd(start):
+            raise SnapshotError(
+                f"{path}: snapshot missing hash. The file is cut short, or something follows its"
+                " hash, so its content cannot be checked"
+            )
         source = file
         if is_lmdb(start):
             # Imported late: it needs most of the server, which takes longer than a small snapshot.
@@ -120,6 +127,8 @@ def open_snapshot(
             except BoltDamaged as error:
                 raise SnapshotError(f"{path}: {error}") from error
             yield database
+        if not has_digest(size) and source is file:
+            on_missing_digest()
 
 
 def is_file(path: str) -> bool:
