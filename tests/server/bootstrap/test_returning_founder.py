@@ -70,3 +70,28 @@ def test_root_can_choose_in_a_cluster_with_users(hosts):
     m3.unmount()
     assert main(["alarm", "disarm", at_m1, "--user=root:secret"]) == 0
     assert main(["put", "later", "1", at_m1, "--user=root:secret"]) == 0
+
+
+@pytest.mark.long
+def test_the_wiped_founders_can_join_older_data_that_has_a_quorum_of_its_own(hosts):
+    members = m1, m2, m3 = hosts.cluster(3)
+    added = [hosts.new(name).join(m3).logs(VOTES) for name in ("m4", "m5")]
+    for host in added:
+        host.kill()
+    founded_anew(members)
+    start_all(m3, *added)
+    assert_stopped(m1, m2)
+    m1.wipe(), m2.wipe()
+    for host in (m1, m2):
+        assert host.join(m3, "--join-replace").logs(VOTES).client.value("old") == "1"
+
+
+@pytest.mark.long
+def test_the_stop_works_between_peers_with_tls(hosts):
+    members = m1, m2, m3 = hosts.founders(3)
+    for host in members:
+        host.peer_url = host.peer_url.replace("http:", "https:")
+        host.flags = [host.flags[0].replace("http:", "https:"), "--peer-auto-tls"]
+    founded_anew(start_all(*members))
+    m3.start()
+    assert_stopped(m1, m2)
