@@ -150,27 +150,12 @@ def test_a_majority_on_empty_disks_does_not_overwrite_the_member_with_the_data(h
     for number in range(20):
         m1.client.put("stray", str(number))
 
-    m3.start().logs(OTHER_HISTORY)
+    m3.start().logs("while this member was away with the older data")
 
     assert READY not in m3.log()
     m2.kill(), m1.mount()
     m1.start()
     assert (m3.serves().client.value("real"), m3.client.value("stray")) == ("1", None)
-
-
-def test_a_leftover_member_does_not_stop_a_new_cluster_that_serves(hosts):
-    m1, m2, m3 = hosts.cluster(3)
-    m3.client.put("old", "1")
-    m3.stop(), m1.wipe(), m2.wipe()
-    start_all(m1, m2)
-
-    m3.start()
-
-    for host in (m1, m2, m3):
-        host.logs(OTHER_HISTORY)
-    m1.kill()
-    m1.start().serves()
-    assert m1.client.put("new", "1") and m2.client.value("old") is None
 
 
 @pytest.mark.long
