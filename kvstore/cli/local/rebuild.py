@@ -99,7 +99,7 @@ def _database(cluster: LocalCluster, source: Replica | None, scratch: Path) -> P
         try:
             client = Client(source.client_url, tls=cluster.tls, timeout_s=SNAPSHOT_S)
             with client, path.open("wb") as file:
-                file.writelines(part.blob for part in client.snapshot())
+                file.writelines(part.blob for part in client.snapshot(require_leader=False))
         except ClientError as error:
             raise LocalError(f"{unreadable_member(source.name)} ({error.details()})") from error
     else:

@@ -4,7 +4,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvstore.api.errors import USER_EMPTY
+from kvstore.api.errors import DISPLACES_DATA, USER_EMPTY
 from kvstore.dashboard.monitor.commands import shell_word
 from kvstore.dashboard.monitor.evidence import Quorum, answering, may_serve_unseen, quorum_of
 from kvstore.dashboard.monitor.histories import (
@@ -30,6 +30,7 @@ MAX_LAG: Final = 10_000
 QUOTA_WARNING_SHARE: Final = 0.8
 """Fraction of the quota from which usage is a problem. The server warns at the same level."""
 _STATUS: Final = "kvstore endpoint status --cluster -w table"
+_DISPLACES_DATA: Final = DISPLACES_DATA.message.removeprefix("etcdserver: ")
 FREE_SPACE: Final = "kvstore compaction --physical now && kvstore defrag --cluster"
 """The command that frees space. ``--physical`` waits, or the defragmentation would free nothing."""
 
@@ -40,10 +41,17 @@ def summary_of(
     """Summarize the state. `foreign` names the endpoints of other cluster incarnations."""
     if sides := serving_sides(endpoints):
         return f"The members serve as {len(sides)} separate clusters, on different branches."
+    if _stopped_for_data(endpoints):
+        return "The cluster serves no data until you choose between its data and older data."
     if not foreign:
         return f"{_availability(state)}."
     verb = "has" if len(foreign) == 1 else "have"
     return f"{_availability(state)}; {listing(foreign)} {verb} another history."
+
+
+def _stopped_for_data(endpoints: Sequence[MemberState]) -> list[str]:
+    """Return the endpoints whose cluster has stopped because it has taken the place of data."""
+    return [state.endpoint for state in endpoints if state.error == _DISPLACES_DATA]
 
 
 def _availability(state: ClusterState) -> str:
@@ -124,6 +132,13 @@ def problems_of(
         return [
             split_brain_problem(sides)
         ]  # all other advice assumes one cluster, and might favour a side
+    if stopped := _stopped_for_data(endpoints):  # other advice might favour a side here too
+        text = (
+            f"The cluster at {listing(stopped)} was founded on empty disks, and a member has"
+            " returned with older data. Nothing is lost yet. The members' logs say how to choose"
+            " one of the two."
+        )
+        return [Problem("history", text, CHECK_AGAIN)]
     names = {member.id: member.name for member in state.members}
     problems = incarnation_problems(endpoints, names)
     problems += [

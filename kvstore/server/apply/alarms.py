@@ -26,8 +26,8 @@ TYPES: Final = (rpc_pb2.NOSPACE, rpc_pb2.CORRUPT)
 ADVICE: Final[dict[int, str]] = {
     rpc_pb2.NOSPACE: "a database has reached its quota, so the cluster refuses puts: compact,"
     " defragment every member, then run 'kvstore alarm disarm'",
-    rpc_pb2.CORRUPT: "a member's data is damaged, so the cluster refuses writes: replace that"
-    " member, then run 'kvstore alarm disarm'",
+    rpc_pb2.CORRUPT: "a member's data is damaged or differs, so the cluster refuses writes: do what"
+    " 'kvstore status' says, then run 'kvstore alarm disarm'",
 }
 
 _KEY: Final = struct.Struct(">IQ")

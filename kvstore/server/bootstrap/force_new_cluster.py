@@ -86,7 +86,9 @@ def begin_cluster_incarnation(state: State) -> State:
     identity = replace(
         state.identity,
         dir_incarnation=DirectoryIncarnation(number, identity_file.draw()),
-        cluster_incarnation=ClusterIncarnation(identity_file.draw(), seed=FORCED),
+        cluster_incarnation=ClusterIncarnation(
+            identity_file.draw(), seed=FORCED, founded_ms=state.identity.founded_ms
+        ),
         earlier=(),
         provisional=False,
     )

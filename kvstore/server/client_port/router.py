@@ -46,6 +46,8 @@ UnaryHandler = Callable[[Call, Any], bytes | Awaitable[bytes] | None]
 StreamHandler = Callable[[Call, "Requests", SendMessages], Awaitable[None]]
 CallCounts = dict[bytes, list[int]]
 """Client API version -> number of calls, in a one-item list that each `Plan` can increment."""
+Restriction = Callable[[Method, Any], None]
+"""Raises EtcdError for a request (None for a stream) that this member does not serve at present."""
 SlowCallHandler = Callable[[Call, Any, bytes | None, float], None]
 
 MAX_CLIENT_VERSIONS: Final = 64
@@ -80,8 +82,6 @@ class GrpcRouter:
         gatekeeper: authorizes all requests; None while authentication is off.
         await_login: called for each call with a token. Returns a future to await first if this
             member may not have applied the login yet, or even AuthEnable.
-        learner: whether this member has no vote; if so, it serves only what ``Method.on_learner``
-            allows.
         unary_clients, stream_clients: number of calls by the client's API version, for at most
             MAX_CLIENT_VERSIONS versions.
         has_leader: returns whether this member knows a leader. If not, calls with ``hasleader:
@@ -121,7 +121,7 @@ class GrpcRouter:
         self.methods: dict[str, Method] = {}
         self.received_bytes = 0
         self.sent_bytes = 0
-        self.learner = False
+        self._restriction: Restriction | None = None
         self.gatekeeper: Gatekeeper | None = None
         self.await_login = await_login
         self._unary_clients: CallCounts = {}
@@ -207,6 +207,17 @@ class GrpcRouter:
         for call in [*self._streams, *self._waiting]:
             call.end(STOPPED)
 
+    def restrict(self, restriction: Restriction | None) -> None:
+        """Check all further calls, and end the streams and waiting calls that fail the check."""
+        before, self._restriction = self._restriction, restriction
+        if restriction is None or restriction == before:
+            return
+        for call in [*self._streams, *self._waiting]:
+            try:
+                restriction(call.method, None)
+            except EtcdError as error:
+                call.end(error.status)
+
     def leaderless(self) -> None:
         """End streams with ``hasleader``: the cluster has had no leader for too long (GEN-13)."""
         for call in list(self._streams):
@@ -247,7 +258,7 @@ class GrpcRouter:
                 serve = partial(self._serve_if_leader, method, call, body)
                 self._serve_after(failover, method, call, serve)
                 result = None
-            elif fast_path is not None and not self.learner and fast_path(call, body):
+            elif fast_path is not None and self._restriction is None and fast_path(call, body):
                 method.received += 1
                 result = None
             elif token is not None:
@@ -336,8 +347,8 @@ class GrpcRouter:
             text = f"grpc: error unmarshalling request: {error}"
             raise EtcdError(Status(Code.INTERNAL, text)) from None
         method.received += 1
-        if self.learner:
-            require_voter(method, message)
+        if self._restriction is not None:
+            self._restriction(method, message)
         return self._admit(method, call, message, final=final)
 
     def _admit(self, method: Method, call: Call, message: Any, *, final: bool) -> Outcome:
@@ -439,8 +450,8 @@ class GrpcRouter:
         (plan.calls or self._check_plan(plan, self._stream_clients))[0] += 1
         if plan.hasleader:
             self._require_leader()
-        if self.learner:
-            require_voter(plan.method, None)
+        if self._restriction is not None:
+            self._restriction(plan.method, None)
         if timeout or plan.timeout is not None:
             call.deadline = self._deadline(plan, timeout)
             self.deadlines.add(call)

@@ -32,6 +32,7 @@ from kvstore.server.config.config import (
 from kvstore.server.config.features import enabled_gates
 from kvstore.server.config.log_rotation import LogRotation, parse_rotation
 from kvstore.server.config.rules import verify
+from kvstore.server.flags.blanks import refuse_blanks
 from kvstore.server.flags.discovery import read_discovery
 from kvstore.server.flags.feature_gates import parse_gates
 from kvstore.server.flags.join import read_join
@@ -102,6 +103,7 @@ def build_config(settings: Settings, report: Report = fail) -> Config:
 
     refuse_missing(settings, report)
     refuse_stray_characters(settings, report)
+    refuse_blanks(settings, report)
     replace_unusable(settings)
     # The config file is exempt, as in etcd: there the default URL is advertised.
     if (

@@ -42,6 +42,7 @@ class Settings:
         sources: where each value comes from, for error texts (``--name``, ``ETCD_NAME``, ...).
         config_file: path of the config file; empty without one.
         invalid: flags whose values were reported as invalid.
+        blanks: flag -> how it was left blank, if that may hide the member's data (`flags.blanks`).
     """
 
     values: dict[str, Value] = field(default_factory=dict)
@@ -49,6 +50,7 @@ class Settings:
     config_file: str = ""
     notices: list[Notice] = field(default_factory=list)
     invalid: set[str] = field(default_factory=set)
+    blanks: dict[str, str] = field(default_factory=dict)
 
     @property
     def data_dir(self) -> str:

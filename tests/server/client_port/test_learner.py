@@ -6,6 +6,7 @@ import grpc
 import pytest
 
 from kvstore.api.errors import NOT_SUPPORTED_FOR_LEARNER
+from kvstore.server.client_port.router import require_voter
 from tests.server.client_port.service import SERVICE, WAIT_S, Running, put
 
 
@@ -14,11 +15,11 @@ def learner(server: Running) -> Iterator[Running]:
     """The test server as a learner that serves `echo`, if the value says so, and `chat`."""
     router = server.router
     router.methods[SERVICE + "echo"].on_learner = lambda request: request.value == b"allowed"
-    router.learner = True
+    router.restrict(require_voter)
     try:
         yield server
     finally:
-        router.learner = False
+        router.restrict(None)
 
 
 def call(channel: grpc.Channel, name: str, body: bytes) -> bytes:
@@ -52,7 +53,7 @@ def test_streams_are_refused_and_nothing_is_once_it_votes(
     with pytest.raises(grpc.RpcError) as caught:
         next(channel.stream_stream(stream)(iter([put(b"x")]), timeout=WAIT_S))
     assert refused(caught.value)
-    learner.router.learner = False
+    learner.router.restrict(None)
     assert call(channel, "later", put(b"allowed")) == b"allowed"
 
 

@@ -68,6 +68,7 @@ class Stream:
     """One Watch call, with what `Callers` needs to know of it."""
 
     has_one_request = False
+    abort = pytest.fail
 
     def __init__(self, member, user, *, certified=False, is_go=False):
         self.user, self.password = user, member.store.stored_hash(user)
