@@ -6,9 +6,9 @@ This module has the options. `kvstore.cli.local` does the work.
 import argparse
 import sys
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Final
 
+from kvstore.cli.directories import data_directory
 from kvstore.cli.local import repair_options, scripting
 from kvstore.cli.local.errors import LocalError
 from kvstore.cli.local.launcher import Launcher
@@ -55,7 +55,7 @@ def parser() -> Parser:
     storage = parser.add_mutually_exclusive_group()
     storage.add_argument(
         "--data-dir",
-        type=Path,
+        type=data_directory,
         help=f"data directory, reused by the next run (default: {DEFAULT_DATA_DIR}, or"
         f" {DEFAULT_TLS_DIR} with --tls)",
     )

@@ -35,7 +35,7 @@ def _restore(options: argparse.Namespace) -> None:
         raise BadArguments(f"--initial-advertise-peer-urls: {error}") from None
     config = Config(
         name=name,
-        data_dir=options.data_dir or f"{name}.etcd",
+        data_dir=str(options.data_dir or f"{name}.etcd"),
         wal_dir=options.wal_dir,
         initial_advertise_peer_urls=peer_urls,
         initial_cluster=parse_initial_cluster(options.initial_cluster),

@@ -23,6 +23,8 @@ from tests.cli.here import run_here
         ("move-leader m2", "kvstore member list shows it"),
         ("snapshot save nodir/b.db", "the folder nodir does not exist"),
         ("snapshot restore b.db --mark-compacted=false", "--bump-revision=0"),
+        ("snapshot restore b.db --data-dir=", "it is empty: name a directory"),
+        ("local --data-dir=", "it is empty: name a directory"),
         ("server --quota-backend-bytes 8GB", "bytes without a unit, such as 8000000000"),
         ("server --election-timeout 1s", "milliseconds without a unit"),
         ("server --backend-batch-interval 5", "a duration with a unit"),

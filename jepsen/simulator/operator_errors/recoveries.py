@@ -8,7 +8,9 @@ from jepsen.simulator.operator_errors import upkeep
 from jepsen.simulator.operator_errors.host import Host
 from jepsen.simulator.operator_errors.site import PATIENCE_S, Site, initial_cluster, set_flags
 from jepsen.simulator.operator_errors.wrong_starts import MISTAKE_S, grow_to, plan_new_cluster
+from kvstore.server.mvcc.bump import bump_by_clock
 from kvstore.testing.simulation.machines.loop import Violation
+from kvstore.testing.simulation.machines.outside import unix_time
 
 
 def _identity_of(host: Host) -> bytes | None:
@@ -58,6 +60,22 @@ async def forgotten_force(site: Site) -> None:
         raise Violation(f"a recovery forks: {host.name} forces a second cluster")
     await site.settle()
     set_flags(host, force_new_cluster=False)
+
+
+async def restored_twice(site: Site) -> None:
+    """All members are restored from one snapshot, take writes, and are restored from it again."""
+    snapshot = site.snapshot()
+    for _ in range(2):
+        old = site.members[0].directory.cluster
+        upkeep.plan_founding(site, site.members)
+        for host in site.members:
+            host.mount(site.restored(host, snapshot))
+        await upkeep.found(site)
+        begins = site.members[0].parts.store.compact_revision
+        if begins <= max(old.revisions, default=0):
+            raise Violation("a recovery forks: a restore uses the old cluster's revisions again")
+        if begins >= 2 * bump_by_clock(0, unix_time(0.0)):
+            raise Violation("a recovery forks: a restored cluster has added two bumps")
 
 
 async def restored_database(site: Site) -> None:

@@ -63,6 +63,7 @@ MISTAKES: Final[dict[str, Callable[[Site], Awaitable[None]]]] = {
         recoveries.restored_one_by_one,
         returns.returning_founder,
         returns.harmless_return,
+        recoveries.restored_twice,
     )
 }
 """The catalogue, by name. It includes the correct maintenance of `upkeep`."""
@@ -73,6 +74,7 @@ DRAWN_APART: Final = (
     "restored-one-by-one",
     "returning-founder",
     "harmless-return",
+    "restored-twice",
 )
 """Mistakes whose turn comes from a random stream of their own. Add each new one here: a longer list
 to shuffle would change the course of every saved seed."""

@@ -4,6 +4,7 @@ from dataclasses import replace
 from typing import Any, Final
 
 from kvstore.server.bootstrap import datadir, flags, identity_file, refusals
+from kvstore.server.main import bump
 from tests.mutants.patches import Patches
 from tests.mutants.written.identity import FORK, during
 from tests.mutants.written.registry import mutant
@@ -30,8 +31,13 @@ def force_serves_an_empty_store(patch: Patches) -> None:
 @mutant("a forced cluster uses new revisions", "identity", NEVER_FORKS, hunt=FORGOTTEN)
 def force_keeps_the_revision(patch: Patches) -> None:
     @patch.around(flags, "force")
-    def force(original: Any, state: Any, wal: Any, bump: int) -> Any:
+    def force(original: Any, state: Any, wal: Any, amount: int) -> Any:
         return original(state, wal, 0)
+
+
+@mutant("each restore uses new revisions", "identity", NEVER_FORKS, hunt=during("restored-twice"))
+def restore_adds_a_constant(patch: Patches) -> None:
+    patch.set(bump, "_is_due", lambda member: False)
 
 
 @mutant("a database belongs to its log", "identity", NEVER_FORKS,
