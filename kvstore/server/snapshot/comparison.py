@@ -2,20 +2,28 @@
 
 Sizes and key counts say nothing, because deletions and compactions lower them. But a store's
 revision never falls, and its history keeps each write until a compaction discards it. A restore or
-a forced cluster raises the revision and compacts, so its snapshots pass too.
+a forced cluster raises the revision and compacts, whatever its data. Its snapshots pass if they
+have a key from before the old file.
 
-The comparison reads only a few pages of each file. The trade-off: another store passes once it has
-been compacted beyond the old file's revision.
+The comparison usually reads only a few pages of each file. The trade-off: another store can pass
+once it has been compacted beyond the old file's revision.
 """
 
+from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import Final
 
+from google.protobuf.message import DecodeError
+
+from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.server.bbolt.errors import BoltDamaged
 from kvstore.server.bbolt.reader import Database
+from kvstore.server.mvcc.bump import FIXED_BUMP
 from kvstore.server.snapshot import schema
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.snapshot.file import open_snapshot
+from kvstore.server.snapshot.status import status
+from kvstore.text.words import count
 
 _ABOVE_ALL_REVISIONS: Final = b"\xff"
 _AUTH_REVISION: Final = (b"auth", b"authRevision")
@@ -37,7 +45,7 @@ def loss_by_replacing(old_path: str, new_path: str) -> str:
         try:
             new = _Progress(files.enter_context(open_snapshot(new_path, check_digest=False)))
             return _loss(old, new)
-        except BoltDamaged as error:
+        except (BoltDamaged, DecodeError) as error:
             raise SnapshotError(f"the new snapshot is damaged: {error}") from error
 
 
@@ -45,6 +53,7 @@ class _Progress:
     """How far the store in a snapshot had got. Raises BoltDamaged."""
 
     def __init__(self, database: Database) -> None:
+        self._database = database
         self._buckets = dict(database.buckets())
         self.last_write = self.row_up_to(schema.KEY, _ABOVE_ALL_REVISIONS)
         self.compacted = schema.main_of(self._value(schema.META, schema.SCHEDULED_COMPACT))
@@ -55,6 +64,23 @@ class _Progress:
         """Return a bucket's last row whose key is at most `key`; empty if there is none."""
         found = self._buckets[bucket].last_up_to(key) if bucket in self._buckets else None
         return found[:2] if found else (b"", b"")
+
+    def writes(self) -> Iterator[tuple[bytes, bytes]]:
+        """Yield the rows of puts and deletions, oldest first."""
+        rows = self._buckets[schema.KEY].items() if schema.KEY in self._buckets else ()
+        return ((key, value) for key, value in rows if value and isinstance(value, bytes))
+
+    def count_keys(self) -> int:
+        """Return the number of live keys. A file that cannot be restored has none to lose."""
+        try:
+            return status(self._database).total_key
+        except SnapshotError:
+            return 0
+
+    def has_key_from(self, revision: int) -> bool:
+        """Return whether a key was created at or before a revision."""
+        created = (KeyValue.FromString(value).create_revision for _, value in self.writes())
+        return any(0 < each <= revision for each in created)
 
     def _value(self, bucket: bytes, key: bytes) -> bytes:
         found, value = self.row_up_to(bucket, key)
@@ -69,7 +95,23 @@ def _loss(old: _Progress, new: _Progress) -> str:
     # A row without a value only marks a compaction.
     if value and written_at > new.compacted and new.row_up_to(schema.KEY, key) != old.last_write:
         return f"its write at revision {written_at} is not in the member's history"
+    if new.compacted >= written_at and (loss := _loss_behind_compaction(old, new)):
+        return loss
     # Users and roles have a revision of their own, which is 1 before their first change.
     if new.revision == old.revision and max(new.auth_revision, 1) < old.auth_revision:
         return "it has later changes of users or roles than the member"
+    return ""
+
+
+def _loss_behind_compaction(old: _Progress, new: _Progress) -> str:
+    """Judge a store that has compacted away the old file's last write, as each recovery does."""
+    first_key, first_value = next(new.writes(), (b"", b""))
+    old_key, old_value = old.row_up_to(schema.KEY, first_key)
+    if old_value and old_key == first_key and old_value != first_value:
+        return f"its write at revision {schema.main_of(old_key)} is not in the member's history"
+    # Ordinary use can replace all keys too, but not with so many writes between two backups.
+    is_recovered = new.compacted - old.revision >= FIXED_BUMP
+    has_none = not first_value or (is_recovered and not new.has_key_from(old.revision))
+    if has_none and (keys := old.count_keys()):
+        return f"it has {count(keys, 'key')}, and the member has none from that time"
     return ""

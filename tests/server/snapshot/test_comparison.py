@@ -12,7 +12,7 @@ from kvstore.server.snapshot.comparison import loss_by_replacing
 from kvstore.server.snapshot.load import load
 from kvstore.server.storage.backend.contract import AUTH
 from kvstore.server.storage.backend.memory import MemoryBackend
-from tests.harness.kv_member import memory_member
+from tests.harness.kv_member import KvMember, memory_member
 from tests.server.bbolt.databases import write
 from tests.server.snapshot.stores import exported, lived_in
 
@@ -73,6 +73,37 @@ def test_a_restored_cluster_replaces_even_a_later_backup_than_its_own(loss):
     assert loss(late, restored(late, 0)) == ""
     assert loss(late, restored(early, 0))
     assert loss(restored(early, 10**12), written(500))
+
+
+def compacted_after(data: bytes, *keys: bytes, delete_first=False) -> bytes:
+    """Return a backup of a restored store, after puts and a finished compaction."""
+    backend = MemoryBackend()
+    load(Database(data), backend)
+    member = KvMember(lambda _: backend)
+    if delete_first:
+        member.delete(b"\0", b"\0")
+    for key in keys:
+        member.put(key, b"later")
+    member.compact(member.store.revision)
+    while member.store.compact_step(1000):
+        pass
+    return exported(backend)
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_a_recovery_does_not_let_an_empty_or_another_store_replace_a_backup(loss, is_restored):
+    old = compacted_after(restored(written(3), 10**12), b"k0") if is_restored else written(3)
+    empty = restored(written(0), 2 * 10**12)
+    assert "it has 3 keys" in loss(old, empty)
+    assert "it has 3 keys" in loss(old, compacted_after(empty, b"k0", b"k1", b"k2", b"k3"))
+    assert loss(old, compacted_after(restored(old, 10**12), b"k0", b"k1", b"k2")) == ""
+    if not is_restored:
+        assert "revision 2 is not" in loss(old, restored(written(9, b"other"), 10**12))
+
+
+def test_a_store_that_has_replaced_or_deleted_all_its_keys_replaces_its_backup(loss):
+    assert loss(written(3), compacted_after(written(3), b"other", delete_first=True)) == ""
+    assert loss(written(3), compacted_after(written(3), delete_first=True)) == ""
 
 
 def test_users_count_as_data(loss):
