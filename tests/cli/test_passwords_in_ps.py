@@ -71,6 +71,21 @@ def test_a_password_is_hidden_before_a_command_connects(words, tmp_path):
 
 
 @pytest.mark.medium
+def test_a_password_is_hidden_without_any_environment(tmp_path):
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        silent.settimeout(HANGS_S)
+        endpoint = f"--endpoints=127.0.0.1:{silent.getsockname()[1]}"
+        command = [*KVSTORE, "watch", "a", endpoint, "--dial-timeout=60s", f"--user=root:{SECRET}"]
+        with subprocess.Popen(command, env={}, cwd=tmp_path) as process:
+            try:
+                with silent.accept()[0]:
+                    [line] = command_lines(process)
+            finally:
+                process.kill()
+    assert line.rstrip().endswith("--user=*")
+
+
+@pytest.mark.medium
 def test_a_lock_and_its_keeper_hide_the_password_that_its_command_still_gets(tmp_path):
     with Cluster(1, tmp_path / "cluster", links=False, users={"root": "correct-horse"}) as cluster:
         cluster.start()
