@@ -13,7 +13,7 @@ from kvstore.cli.connection import explain
 from kvstore.cli.global_flags import integer
 from kvstore.cli.meter import human_bytes
 from kvstore.cli.output import Table, as_lines, boolean, duration
-from kvstore.cli.roll_call import not_asked
+from kvstore.cli.roll_call import Withheld, not_asked
 from kvstore.client import Client, ClientError, PermissionDenied
 from kvstore.pb import rpc_pb2
 
@@ -152,12 +152,17 @@ def _health(call: Invocation) -> None:
         fields += field_output.of_health(endpoint, took, error)
         if not error:
             lines.append(f"{endpoint} is healthy: successfully committed proposal: took = {took}")
+        elif call.options.write_out == "simple" and isinstance(result, Withheld):
+            sys.stderr.write(f"{endpoint} was {result}\n")
         elif call.options.write_out == "simple":
             sys.stderr.write(f"{endpoint} is unhealthy: failed to commit proposal: {error}\n")
     table = Table(("endpoint", "health", "took", "error"), rows)
     call.show("\n".join(lines), records, table, fields=fields)
-    if len(lines) < len(rows):
+    withheld = [result for _, result in results if isinstance(result, Withheld)]
+    if len(lines) + len(withheld) < len(rows):
         raise Failed("unhealthy cluster")
+    if withheld:
+        raise Failed("the health of some members is unknown")
 
 
 CLUSTER: Final = switch("--cluster", text="use all endpoints in the cluster's member list")

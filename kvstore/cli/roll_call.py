@@ -7,6 +7,12 @@ from kvstore.client import parse_endpoints
 from kvstore.client.channels import uses_tls
 
 
+class Withheld(str):
+    """The reason why a member was not sent the login. It says nothing of the member's health."""
+
+    __slots__ = ()
+
+
 def not_asked(call: Invocation, responders: Mapping[str, int | None]) -> Iterator[tuple[str, str]]:
     """Yield the name and the reason of each member that was missed without any error.
 
@@ -19,16 +25,18 @@ def not_asked(call: Invocation, responders: Mapping[str, int | None]) -> Iterato
         asked = [url for url in member.clientURLs if url in responders]
         if member.ID in responders.values() or any(responders[url] is None for url in asked):
             continue
+        kind: type[str] = str
         if asked:
             why = f"another member answers at {asked[0]}: correct its --advertise-client-urls"
         elif member.clientURLs:
+            kind = Withheld
             why = (
                 f"the password would travel without TLS to {member.clientURLs[0]!r}:"
                 f" {_advice(call)}"
             )
         else:
             why = "it has not started yet"
-        yield f"member {member.ID:x}", f"not asked, because {why}"
+        yield f"member {member.ID:x}", kind(f"not asked, because {why}")
 
 
 def _advice(call: Invocation) -> str:

@@ -51,6 +51,7 @@ def test_a_stranger_at_an_advertised_address_gets_no_login(tmp_path):
             assert "add that URL to --endpoints" in run(f"{command} --cluster", m1).stderr
             # As through a tunnel, m2 is given under another address than it advertises.
             assert run(f"{command} --cluster", m1, m2).returncode == 0
+        assert "unhealthy" not in run("endpoint health --cluster", m1).stderr
         for target in (other, leader):
             run(f"move-leader {target:x}", m1)
         assert stranger.calls == []

@@ -135,8 +135,10 @@ def problems_of(
     if stopped := _stopped_for_data(endpoints):  # other advice might favour a side here too
         text = (
             f"The cluster at {listing(stopped)} was founded on empty disks, and a member has"
-            " returned with older data. Nothing is lost yet. The members' logs say how to choose"
-            " one of the two."
+            " returned with older data. Nothing is lost yet. To keep the new cluster, stop that"
+            " member, move its directories aside, and run `kvstore alarm disarm`. To keep the older"
+            " data, stop the new cluster's members, and move their directories aside. The members'"
+            " logs say how to choose, and how to start the stopped members again."
         )
         return [Problem("history", text, CHECK_AGAIN)]
     names = {member.id: member.name for member in state.members}

@@ -133,7 +133,8 @@ def explain(
         ):
             return (
                 "it belongs to a cluster that was founded on empty disks while this member was"
-                f" away with the older data. {choose_data('this member')}"
+                f" away with the older data. If this member is only a copy, stop it."
+                f" {choose_data('this member')}"
             )
         case Decision.REFUSE_OTHER_CLUSTER_INCARNATION | Decision.REFUSE_OTHER_SEED:
             return _explain_other_data(view.own, theirs, has_quorum)
