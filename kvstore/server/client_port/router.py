@@ -209,14 +209,16 @@ class GrpcRouter:
 
     def restrict(self, restriction: Restriction | None) -> None:
         """Check all further calls, and end the streams and waiting calls that fail the check."""
-        before, self._restriction = self._restriction, restriction
-        if restriction is None or restriction == before:
-            return
+        self._restriction = restriction
         for call in [*self._streams, *self._waiting]:
-            try:
-                restriction(call.method, None)
-            except EtcdError as error:
-                call.end(error.status)
+            contain(call, self._end_if_restricted, call)
+
+    def _end_if_restricted(self, call: Call) -> None:
+        try:
+            if self._restriction is not None:
+                self._restriction(call.method, None)
+        except EtcdError as error:
+            call.end(error.status)
 
     def leaderless(self) -> None:
         """End streams with ``hasleader``: the cluster has had no leader for too long (GEN-13)."""

@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from kvstore.api.errors import EtcdError
 from kvstore.api.version import VERSION, versions
-from kvstore.server.client_port.router import GrpcRouter, require_voter
+from kvstore.server.client_port.router import GrpcRouter, Restriction, require_voter
 from kvstore.server.config.config import Config
 from kvstore.server.formats import LEVEL
 from kvstore.server.identity.advice import removed
@@ -70,6 +70,7 @@ class Membership:
         self._own_id = core.member.raft.id
         self._transport = transport
         self._router = router
+        self._restriction: Restriction | None = None
         self._stopping = False
         self._removal_logged = False
         self._known_level = 0
@@ -90,10 +91,14 @@ class Membership:
 
     def _restrict_clients(self) -> None:
         displacement = self._identities.displacement
+        restriction: Restriction | None = None
         if displacement.founders:
-            self._router.restrict(displacement.refuse_data)
-        else:
-            self._router.restrict(require_voter if self._core.member.raft.is_learner else None)
+            restriction = displacement.refuse_data
+        elif self._core.member.raft.is_learner:
+            restriction = require_voter
+        if restriction != self._restriction:
+            self._restriction = restriction
+            self._router.restrict(restriction)
 
     def told_removed(self, by: int) -> None:
         """Note that another member refuses this one because it was removed."""
