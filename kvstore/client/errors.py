@@ -267,7 +267,7 @@ def may_have_applied(error: grpc.RpcError) -> bool:
 
 def is_applied(error: grpc.RpcError) -> bool:
     """Return whether a write was carried out, and only its response was too large."""
-    return str(error.details()).startswith(_APPLIED)
+    return any(text in str(error.details()) for text in _APPLIED)
 
 
 def port_hint(error: grpc.RpcError) -> str:

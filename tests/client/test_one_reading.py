@@ -187,7 +187,7 @@ def check_durations(found, flags):
 
 def test_a_misspelt_name_of_a_variable_is_reported_without_its_value(caplog, capsys):
     known = dict.fromkeys(map(variable_of, [*global_flags.FLAGS, "api", "hex", "write-out"]), "")
-    environment = known | {"ETCDCTL_INSECURE_TRANSPOR": "secret"}
+    environment = known | {"ETCDCTL_ENDPOINTS": "a:1", "ETCDCTL_INSECURE_TRANSPOR": "secret"}
     warning = "ETCDCTL_INSECURE_TRANSPOR is ignored: there is no such variable"
 
     from_environment(environment)
