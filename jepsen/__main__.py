@@ -8,9 +8,9 @@ from typing import NoReturn
 
 from kvstore.cli import signals
 from kvstore.cli.main import asks_for_help, collect_rarely
-from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import WINDOWS, inherited, needs_posix
 from kvstore.system.console import prepare_streams
+from kvstore.system.process_title import hide_passwords
 from kvstore.text.spelling import did_you_mean, meant
 
 _USAGE = """Usage:

@@ -21,9 +21,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final, NamedTuple
 
 from kvstore.cli import child
-from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import WINDOWS, libc, process_table
 from kvstore.system.clock import uptime
+from kvstore.system.process_title import hide_passwords
 from kvstore.system.stop_signals import EXIT_BY_SIGNAL, SIGNALS
 
 POLL_S: Final = 0.02

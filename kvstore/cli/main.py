@@ -26,9 +26,9 @@ from kvstore.cli.commands import (
     runs_as_etcdctl,
     usage,
 )
-from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import WINDOWS, needs_posix
 from kvstore.system.console import print_text
+from kvstore.system.process_title import hide_passwords
 from kvstore.text.connection_flags import unknown_variables
 from kvstore.text.spelling import did_you_mean, meant
 

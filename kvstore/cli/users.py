@@ -10,8 +10,8 @@ from kvstore.cli.passwords import ask_password, read_line
 from kvstore.client import Client, prefix_end
 from kvstore.client.users import Access
 from kvstore.pb.auth_pb2 import Permission
-from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system.console import decode_word, encode_word
+from kvstore.system.process_title import hide_passwords
 
 
 def _simple_command(method: Callable[..., object], text: str) -> Callable[[Invocation], None]:

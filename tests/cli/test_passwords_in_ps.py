@@ -6,7 +6,7 @@ import subprocess
 import psutil
 import pytest
 
-from kvstore.server.observability.command_line import shown_arguments
+from kvstore.system.command_line import shown_arguments
 from kvstore.testing import Cluster
 from tests.cli.terminal import HANGS_S, KVSTORE, clean_environment
 from tests.harness.hosts import unused_url

@@ -27,7 +27,7 @@ from kvstore.server.flags.ignored import (
 )
 from kvstore.server.flags.table import BY_ENV, BY_NAME, FLAGS, REMOVED_BY_NAME, Flag, Kind, Status
 from kvstore.server.flags.values import Notice, Settings, Value, expected_form, parse_value
-from kvstore.server.observability.command_line import MASK, SECRET_FLAGS
+from kvstore.system.command_line import MASK, SECRET_FLAGS
 from kvstore.text.spelling import meant, nearest
 
 _UNNOTICED_ENV: Final = frozenset({"ETCD_UNSUPPORTED_ARCH"})

@@ -10,8 +10,8 @@ import resource
 import sys
 from typing import Any
 
-from kvstore.server.observability.command_line import shown_arguments
 from kvstore.system import procfs
+from kvstore.system.command_line import shown_arguments
 from raft import Raft, Role
 
 _STATES = {

@@ -16,8 +16,8 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from kvstore.server.observability.process_title import hide_passwords
 from kvstore.system import libc, process_table
+from kvstore.system.process_title import hide_passwords
 
 GRACE_S: Final = 5.0
 """Time between SIGTERM and SIGKILL."""

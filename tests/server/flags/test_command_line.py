@@ -5,7 +5,7 @@ import pytest
 from kvstore.server.config.config import Config, ConfigError
 from kvstore.server.flags.settings import build_config
 from kvstore.server.flags.sources import UsageError, parse_command_line, read_settings
-from kvstore.server.observability.command_line import shown_arguments
+from kvstore.system.command_line import shown_arguments
 
 
 def config_of(*arguments: str, **environment: str) -> Config:

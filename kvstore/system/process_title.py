@@ -3,7 +3,7 @@
 import os
 import sys
 
-from kvstore.server.observability.command_line import shown_arguments
+from kvstore.system.command_line import shown_arguments
 
 _MASK = "*"
 """The command line cannot grow, and no password is shorter."""
