@@ -14,6 +14,7 @@ from jepsen.simulator.channel import TIMEOUT_S, Channel, World
 from jepsen.simulator.clients import FIRST_KEY, KEYS, LAST_KEY, Client
 from kvstore.pb import rpc_pb2
 from kvstore.pb.kv_pb2 import KeyValue
+from kvstore.server.node.quota import UNLIMITED
 from kvstore.testing.simulation.machines.node import Node
 
 MAX_TTL_S: Final = 5
@@ -237,8 +238,10 @@ class RandomClient(Client):
         if not node.up:
             return
         quota = node.member.quota
-        usual = quota.limit
-        quota.limit = quota.size + node.member.backend.uncommitted_bytes + ROOM_BYTES
+        backend = node.member.backend
+        # Do not save `quota.limit`: another client may have lowered it too.
+        usual = min(node.limits.quota_bytes or UNLIMITED, backend.capacity)
+        quota.limit = quota.size + backend.uncommitted_bytes + ROOM_BYTES
         try:
             await asyncio.sleep(ALARM_S)
         finally:
