@@ -65,7 +65,10 @@ class ClusterMonitor:
                 return state
             state = await self._poll()
             if self._restores.contradicts(state):
-                # A member may have given its status before its read made it catch up.
+                # A member may have given its status before its read made it catch up. And cached
+                # metrics name the former history, whose change would count as a second restore.
+                for monitor in [*self._given, *self._discovered.values()]:
+                    monitor.expire_metrics()
                 state = await self._poll()
             self._restores.record(state)
             now = monotonic()

@@ -93,6 +93,10 @@ class MemberMonitor:
             self._task = asyncio.create_task(self._poll())
         return self._task
 
+    def expire_metrics(self) -> None:
+        """Let the next poll scrape the metrics."""
+        self._scrape_at = 0.0
+
     async def close(self) -> None:
         if self._task is not None:
             self._task.cancel()
