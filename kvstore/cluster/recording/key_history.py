@@ -244,6 +244,6 @@ def lock_of(key: bytes, lease: int) -> bytes:
     return name if last.lstrip(b"0") in (b"%x" % lease, b"%d" % lease) else key
 
 
-def key_shape(key: bytes) -> bytes:
-    """Return a key without its numbers and ids. The result identifies a call site."""
-    return _VARIABLE.sub(lambda found: b"" if _DIGIT.search(found[0]) else found[0], key)
+def key_shape(key: bytes, mark: bytes = b"") -> bytes:
+    """Return a key with `mark` for its numbers and ids. The result identifies a call site."""
+    return _VARIABLE.sub(lambda found: mark if _DIGIT.search(found[0]) else found[0], key)

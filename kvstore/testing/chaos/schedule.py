@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS, IN_FRONT
 from kvstore.nemesis.faults import controllers
 from kvstore.nemesis.kind import Kind
-from kvstore.nemesis.steps import Step
+from kvstore.nemesis.steps import Step, timed
 
 Catalogue = Mapping[str, Kind]
 AIMED_EVERY: Final = 3
@@ -88,7 +88,7 @@ def steps(
 
 def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
     """Return the wanted steps. Each one's name overrides the fault that the seed drew."""
-    names = dict(wanted)
+    names = timed(wanted)
     first = itertools.islice(all_steps, max(names, default=0))
     return [s._replace(name=names[s.number]) for s in first if s.number in names]
 

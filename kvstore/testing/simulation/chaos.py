@@ -19,7 +19,7 @@ from kvstore.cluster.processes.launch import NotInTime, never
 from kvstore.nemesis.catalogue import SIMULATED, defaults, known
 from kvstore.nemesis.kind import Kind, Mix
 from kvstore.nemesis.scene import Exact, Scene, Wait
-from kvstore.nemesis.steps import Step
+from kvstore.nemesis.steps import Step, timed
 from kvstore.system.clock import monotonic
 from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.event_loop import running
@@ -69,7 +69,7 @@ class Chaos:
         self._world = world
         self._cluster = cluster
         self._seed = seed
-        self._only_steps = None if only is None else dict(only)
+        self._only_steps = None if only is None else timed(only)
         self._gaps = Random(f"{seed}/gaps")
         self._steps = 0
         has_all_kinds = Random(f"{seed}/kinds").random() < ALL_KINDS_SHARE

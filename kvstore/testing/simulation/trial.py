@@ -76,7 +76,7 @@ class Plan:
         seed, variant, steps_text, digest = match.groups("")
         chosen = None if steps_text in ("", "all") else frozenset(steps.parse(steps_text))
         if chosen:
-            chosen = frozenset(Step(number, "".join(known(name))) for number, name in chosen)
+            chosen = frozenset(step._replace(name="".join(known(step.name))) for step in chosen)
         return Plan(int(seed), chosen, int(variant or 0)), digest
 
 

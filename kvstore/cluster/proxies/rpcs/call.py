@@ -8,11 +8,21 @@ from typing import Any, Final
 
 from kvstore.api.errors import Code, Status
 from kvstore.cluster.proxies.rpcs import reads
+from kvstore.cluster.proxies.rpcs.attempts import Attempt, Chooser
 from kvstore.cluster.proxies.rpcs.codecs import OK, Codec, codec_for, http_status
 from kvstore.cluster.proxies.rpcs.interceptor import Interception
 from kvstore.cluster.proxies.rpcs.record import GAVE_UP, Record
 from kvstore.cluster.proxies.rpcs.releases import Releases
-from kvstore.cluster.proxies.rpcs.rules import ERRORS, HANG, RESET, Range, Rule, key_ranges, wrote
+from kvstore.cluster.proxies.rpcs.rules import (
+    ERRORS,
+    HANG,
+    RESET,
+    WRITES,
+    Range,
+    Rule,
+    key_ranges,
+    wrote,
+)
 from kvstore.cluster.proxies.rpcs.streams import End, Head, Part, Reset, Stream, is_last
 from kvstore.cluster.proxies.rpcs.tokens import Tokens
 from kvstore.cluster.proxies.rpcs.watches import Response, WatchStream
@@ -28,6 +38,7 @@ _RECORDED_STREAMS: Final = ("LeaseKeepAlive", reads.STREAMED)
 class Shared(Interception):
     """The state that all calls through etcd's proxy share."""
 
+    chooser: Chooser | None = None
     tokens: Tokens = field(default_factory=Tokens)
     releases: Releases = field(default_factory=Releases)
     watch_streams: dict[WatchStream, Call] = field(default_factory=dict)
@@ -72,6 +83,8 @@ class Call:
         """The response headers, once they have been sent to the client."""
         self._refused: Rule | None = None
         self._request: Any = None
+        self._timeout = head.get(b"grpc-timeout") if shared.chooser else b""
+        self._attempt: Attempt | None = None
         self._watches: WatchStream | None = None
         replaced = shared.tokens.replace_expired(head)
         self._has_expired_token = replaced is not None
@@ -146,7 +159,7 @@ class Call:
         with contextlib.suppress(OSError):  # the member may have answered before it closed
             while isinstance(part := await self._client.receive(), bytes | End):
                 for request in self._codec.requests(part) if self._codec else ():
-                    if self._refused is None and (rule := self._on_request(request)):
+                    if self._refused is None and (rule := self._refusal(request)):
                         self._refused = rule
                         self._member.deliver(b"")
                     if not await self._track_request(request):
@@ -166,6 +179,15 @@ class Call:
             return True
         self._record_hit(point.name)
         return await point.hold()
+
+    def _refusal(self, request: Any) -> Rule | None:
+        rule = self._on_request(request)
+        if (chooser := self._shared.chooser) is None:
+            return rule
+        assert self._codec is not None
+        is_stream = self._codec.rpc.server_streaming
+        self._attempt = Attempt(self.caller, self._method, request, is_stream, self._timeout)
+        return chooser.refuses(self._attempt, is_taken=rule is not None) or rule
 
     def _on_request(self, request: Any) -> Rule | None:
         self._ranges.update(dict.fromkeys(key_ranges(request)))
@@ -251,6 +273,11 @@ class Call:
         # Faults treat a Txn that has written nothing as a read.
         if rule := self._select("lose-answer", without="" if applied else "Txn"):
             raise _Refused(rule)
+        if record and self._attempt and (chooser := self._shared.chooser):
+            # Losing the answer to a delete or a Txn that changed nothing would prove little.
+            may_be_idle = name in ("DeleteRange", "Txn") and not record.call.revision
+            if rule := chooser.loses(self._attempt, wrote=name in WRITES and not may_be_idle):
+                raise _Refused(rule)
         return status
 
     async def _forward_stream(self, codec: Codec) -> Part:

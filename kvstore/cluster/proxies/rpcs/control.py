@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from functools import partial
 
+from kvstore.cluster.proxies.rpcs.attempts import Chooser
 from kvstore.cluster.proxies.rpcs.call import Shared
 from kvstore.cluster.proxies.rpcs.cuts import WatchCut
 from kvstore.cluster.proxies.rpcs.interceptor import Interceptor
@@ -16,6 +17,10 @@ class Control(Interceptor[Shared]):
 
     def __init__(self) -> None:
         super().__init__(Shared())
+
+    def consult(self, chooser: Chooser) -> None:
+        """Show all calls to `chooser` from now on, and let it fail them. Call it after `follow`."""
+        self._shared.chooser = chooser
 
     def changed(self, change: Change) -> None:
         """Record an event of the store, and report it to `Activity`."""

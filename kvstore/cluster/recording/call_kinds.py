@@ -1,0 +1,101 @@
+"""Sorts calls into kinds, by their method, their shape and their group of keys.
+
+A kind stands for one place in a program's code. Example: both of these calls are of the kind
+``Txn if create then put "shards/*"``.
+
+    Txn if create("shards/150") = 0 then put "shards/150" = "a"
+    Txn if create("shards/220") = 0 then put "shards/220" = "b"
+"""
+
+import re
+import zlib
+from typing import Final, NamedTuple
+
+from kvstore.cluster.recording.calls import READS, Action, Operation, Txn
+from kvstore.cluster.recording.key_history import key_shape
+from kvstore.text.words import quoted
+
+ANY: Final = b"*"
+MAX_NAMES: Final = 5
+"""How many names at one place of a key get kinds of their own. More are data, such as users."""
+MAX_GROUPS: Final = 100
+"""The limit on the groups of all kinds together. Binary keys can vary in every part."""
+_PART: Final = re.compile(rb"(?=.)([^/:._-]*)([/:._-]?)", re.DOTALL)
+
+
+class CallKind(NamedTuple):
+    """A kind of call. Its `group` is a key with `ANY` for each part that varies."""
+
+    method: str
+    shape: str = ""
+    group: bytes = b""
+
+    def __str__(self) -> str:
+        return " ".join(filter(None, (self.method, self.shape, self.group and quoted(self.group))))
+
+    @property
+    def digest(self) -> str:
+        """A short name for a command line."""
+        return f"{zlib.crc32(repr(tuple(self)).encode()) >> 8:06x}"
+
+
+def narrow_kind(method: str, request: Operation | Txn | None) -> CallKind:
+    """Return a call's kind if only numbers and ids vary. It does not depend on any other call."""
+    if request is None:
+        return CallKind(method)
+    parts = request.parts(all_branches=True) if isinstance(request, Txn) else [request]
+    operations = [each for each in parts if isinstance(each, Operation)]
+    # One key stands for all, or each combination of keys would be a kind.
+    keys = [each.key for each in sorted(operations, key=lambda each: each.action in READS)]
+    shape = _txn_shape(request) if isinstance(request, Txn) else _traits(request)
+    return CallKind(method, shape, key_shape(keys[0], ANY) if keys else b"")
+
+
+class CallKinds:
+    """Learns which names in a program's keys vary, and merges the kinds that differ in them."""
+
+    def __init__(self) -> None:
+        self._names: dict[CallKind, set[bytes]] = {}
+        """The parts that have followed the start of a group."""
+        self._kinds: set[CallKind] = set()
+
+    def of(self, narrow: CallKind) -> CallKind:
+        if narrow in self._kinds:
+            return narrow
+        is_full = len(self._kinds) >= MAX_GROUPS
+        kind = narrow._replace(group=b"")
+        for name, separator in _PART.findall(narrow.group):
+            names = self._names.get(kind, set()) if is_full else self._names.setdefault(kind, set())
+            if len(names) < MAX_NAMES:
+                names.add(name)
+            kind = kind._replace(group=kind.group + (name if name in names else ANY) + separator)
+        if is_full and kind not in self._kinds:
+            return kind._replace(group=kind.group and ANY)
+        self._kinds.add(kind)
+        return kind
+
+
+def _txn_shape(txn: Txn) -> str:
+    """Describe a Txn without its keys, and without the number of like parts."""
+    lists = {
+        "if": [each.target for each in txn.compares],
+        "then": [*map(_part_shape, txn.then)],
+        "else": [*map(_part_shape, txn.otherwise)],
+    }
+    filled = ((word, sorted(set(parts))) for word, parts in lists.items() if parts)
+    return " ".join(f"{word} {'+'.join(parts)}" for word, parts in filled).removeprefix("then ")
+
+
+def _part_shape(part: Operation | Txn) -> str:
+    if isinstance(part, Txn):
+        return f"({_txn_shape(part)})"
+    return f"{part.action} {_traits(part)}".rstrip()
+
+
+def _traits(operation: Operation) -> str:
+    traits = {
+        "range": operation.end,
+        "leased": operation.lease and operation.action is Action.PUT,
+        "past": operation.revision and operation.action in READS,
+    }
+    return " ".join(word for word, applies in traits.items() if applies)
