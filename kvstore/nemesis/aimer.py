@@ -14,7 +14,7 @@ from typing import Final
 
 from kvstore.cluster.proxies.rpcs import reads, summaries
 from kvstore.cluster.proxies.rpcs.attempts import Attempt
-from kvstore.cluster.proxies.rpcs.rules import WRITES, Rule
+from kvstore.cluster.proxies.rpcs.rules import METHODS, WRITES, Rule
 from kvstore.cluster.recording.call_kinds import CallKind, CallKinds, narrow_kind
 from kvstore.cluster.recording.calls import Action, Operation
 from kvstore.cluster.recording.records import NS_PER_S, Fault
@@ -24,8 +24,10 @@ WRITE_SHOTS: Final = 3
 """How many writes of a kind get each fault, since the first may be special. Other calls get one."""
 MAX_OUTAGE_S: Final = 6.0
 """The longest timeout that a failure outlasts. Most clients wait for 5 s by default."""
-_AT_ONCE_S: Final = 0.03
-"""For this long, the rounding of a timeout hides whether a retry has the same deadline."""
+_AT_ONCE_NS: Final = 90_000_000
+"""A client library retries within this time. A program's own loop sleeps for longer."""
+_LAST_TRY_S: Final = 0.6
+"""A library may make its last attempt this long after its deadline."""
 _ON_KEYS: Final = ("Put", "DeleteRange", "Txn")
 
 
@@ -36,6 +38,7 @@ class Shot:
     Attributes:
         successes: how many calls of its kind had succeeded before.
         rule: gives the call its error.
+        until: repeats of the request fail too until this time.
     """
 
     step: Step
@@ -44,6 +47,7 @@ class Shot:
     attempt: Attempt
     successes: int
     rule: Rule
+    until: int = 0
     is_settled: bool = False
 
 
@@ -101,7 +105,7 @@ class Aimer:
     def refuses(self, attempt: Attempt, *, is_taken: bool) -> Rule | None:
         if (narrow := _narrow_kind(attempt)) is None:
             return None
-        if not is_taken and (shot := self._goes_on(attempt)):
+        if self.is_armed and not is_taken and (shot := self._goes_on(attempt)):
             shot.fault.effect += 1
             shot.fault.end = self._now()
             return shot.rule
@@ -160,12 +164,13 @@ class Aimer:
     def _goes_on(self, attempt: Attempt) -> Shot | None:
         """Return the failure that a client library is trying to hide from its program, if any.
 
-        A library retries within the deadline of the first attempt, and a program sets a new one.
+        It lasts until the library's deadline, or the program would never see it.
         """
+        now = self._now()
         for shot in [each for each in self._lasting if _is_repeat(attempt, each.attempt)]:
-            since_s = (self._now() - shot.fault.start) / NS_PER_S
-            has_same_deadline = attempt.timeout_s < shot.attempt.timeout_s - since_s / 2
-            if has_same_deadline or since_s < _AT_ONCE_S:
+            if now < shot.fault.start + _AT_ONCE_NS and attempt.timeout_s <= MAX_OUTAGE_S:
+                shot.until = now + round((attempt.timeout_s + _LAST_TRY_S) * NS_PER_S)
+            if now < shot.until:
                 return shot
             self._lasting.remove(shot)
         return None
@@ -182,8 +187,10 @@ class Aimer:
 
 
 def _narrow_kind(attempt: Attempt) -> CallKind | None:
-    """Return None for a message that only controls a watch stream."""
+    """Return None for gRPC's health check, and for a message that only controls a watch stream."""
     request = attempt.request
+    if attempt.method not in METHODS:
+        return None
     if attempt.method != "Watch":
         return narrow_kind(attempt.method, summaries.of_request(request))
     if not request.HasField("create_request"):
@@ -212,7 +219,7 @@ def _is_write(attempt: Attempt) -> bool:
 def _lasts(shot: Shot) -> bool:
     """Return whether a failure is to outlast a library's retries. Each takes a whole timeout."""
     attempt = shot.attempt
-    if shot.step.name != FAIL or attempt.is_stream or attempt.timeout_s > MAX_OUTAGE_S:
+    if shot.step.name != FAIL or attempt.is_stream:
         return False
     return _is_read(attempt) or (attempt.method not in _ON_KEYS and shot.step.number == 1)
 

@@ -110,10 +110,8 @@ class Kind:
     """A kind that must run earlier in a round, as this kind may remove its targets."""
     outlasts_leases: bool = False
     """It stays in force until the program's leases have expired."""
-    repairs: bool = False
-    """It makes a program start afresh, which can hide what another fault has broken."""
     closing: int = 0
-    """Its position among the faults that are repeated at the end of chaos; 0 for none."""
+    """Its position among the faults that close a controller's run; 0 for none."""
 
     # For ``kvstore fault``.
     method: Callable[..., Injection] | None = None

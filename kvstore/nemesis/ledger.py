@@ -66,9 +66,13 @@ class Ledger:
         for key, cell in self.cells.items():
             if shots := [each for each in aimer.shots if (each.kind, each.step.name) == key]:
                 doubts = [each for each in shots if not each.is_settled]
-                cell.step = doubts[0].step if doubts and not cell.is_hit else cell.step
+                is_judged = not doubts or doubts[-1].fault.end >= last
                 cell.is_hit = True
-                cell.is_judged |= not doubts or doubts[-1].fault.end >= last
+                if context:
+                    cell.is_judged |= is_judged
+                else:  # any earlier run without steps has ended at the program's first call
+                    cell.is_judged = is_judged
+                    cell.step = (doubts or shots)[0].step
 
     def unhit(self, *, only_armed: bool = False) -> Iterator[Steps]:
         """Yield the steps of runs that would hit all other kinds, with as few runs as possible."""

@@ -38,14 +38,18 @@ class Invocation:
     command: Sequence[str] = ()
 
     def repeat(self, **changes: object) -> str:
-        """Return the shell command for another run with this seed. None removes an option."""
+        """Return the shell command for another run with this seed. None removes an option.
+
+        True adds an option that takes no value.
+        """
         changes = {"seed": self.options.seed, "out": None} | changes
         parser = Parser(add_help=False)  # strips the changed options, with or without "="
         added = []
         for name, value in changes.items():
             option = f"--{name.replace('_', '-')}"
             parser.add_argument(option, nargs="?")
-            added += [] if value is None else [f"{option}={value}"]
+            if value is not None:
+                added.append(option if value is True else f"{option}={value}")
         _, kept = parser.parse_known_args(self.words)
         command = ["--", *self.command] if self.command else []
         return shlex.join(["kvstore", "chaos", *added, *kept, *command])

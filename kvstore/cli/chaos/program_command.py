@@ -1,6 +1,7 @@
 """Runs the trials of ``kvstore chaos -- COMMAND``, prints the verdict and writes the report."""
 
 import itertools
+import math
 import os
 import re
 import shlex
@@ -8,7 +9,7 @@ import shutil
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -22,7 +23,7 @@ from kvstore.cluster.recording.records import NS_PER_S, Validity
 from kvstore.nemesis import interrupts
 from kvstore.nemesis.progress import LinesOnly, Progress
 from kvstore.nemesis.steps import Step, spell
-from kvstore.testing.chaos import notes, shrink, trial
+from kvstore.testing.chaos import notes, series, shrink, trial
 from kvstore.testing.chaos.compare.expected import How
 from kvstore.testing.chaos.control import Control
 from kvstore.testing.chaos.copies import CannotStart
@@ -42,7 +43,8 @@ MAX_NAME: Final = 200
 """The longest name of the test in the JUnit file, which is the program's command."""
 MAX_SPELLED: Final = 60
 """Most steps listed in the printed command that repeats a run. A longer run gets only its seed."""
-_RunTrial = Callable[[Plan, Progress], Outcome]
+LONGER: Final = 10
+"""The factor by which the printed command raises --timeout for a program that still ran."""
 
 
 def require_programs(command: Sequence[str], **shell_commands: str | None) -> None:
@@ -72,6 +74,7 @@ def plan_of(invocation: Invocation) -> Plan:
         load=options.load or "",
         setup=options.setup or "",
         ready=options.ready or "",
+        service=options.service,
         supervised=options.supervised,
         ports=options.ports,
         compare=options.compare,
@@ -111,7 +114,7 @@ def execute(invocation: Invocation) -> Validity:
     options = invocation.options
     directory = invocation.directory
     plan = plan_of(invocation)
-    run_trial: _RunTrial = trial.run
+    run_trial: series.RunTrial = trial.run
     if plan.compare and not plan.sweeps:
         run_trial = Comparison(plan, trial.run).trial
     if not plan.sweeps:
@@ -120,10 +123,9 @@ def execute(invocation: Invocation) -> Validity:
     try:
         with Progress(sys.stdout) as progress:
             progress.say(f"seed {plan.seed}, in {directory}")
-            outcome = run_trial(plan, progress)
+            deciding, outcome, verdict, sentence = series.test(plan, run_trial, progress)
             progress.phase("writing the report")
-            verdict, sentence = judge(plan, outcome)
-            run = _report(invocation, plan, outcome, verdict, sentence)
+            run = _report(invocation, deciding, outcome, verdict, sentence)
             _write(invocation, run, outcome, began)
             _save(run, directory, progress)
             if options.shrink and run.validity is Validity.INVALID and outcome.hits:
@@ -139,7 +141,7 @@ def execute(invocation: Invocation) -> Validity:
 def _shrink(
     invocation: Invocation,
     plan: Plan,
-    run_trial: _RunTrial,
+    run_trial: series.RunTrial,
     first: Outcome,
     verdict: Verdict,
     run: ProgramRun,
@@ -189,7 +191,7 @@ def _shrink(
 
 def _failure_kind(outcome: Outcome) -> tuple[bool, ...]:
     """Tell an exit, a hang and a failed check apart."""
-    return () if outcome.culprit is None else (outcome.has_failed_check, outcome.hung > 0)
+    return () if outcome.culprit is None else (outcome.has_failed_check, outcome.hung)
 
 
 def _problem(verdict: Verdict) -> str:
@@ -210,6 +212,7 @@ def _with_fewest(run: ProgramRun, verdict: Verdict, shrunk: Shrunk) -> str:
 def _report(
     invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict, sentence: str
 ) -> ProgramRun:
+    named = notes.named_keys(outcome, verdict)
     return ProgramRun(
         recording=outcome.recording,
         validity=verdict.validity,
@@ -219,8 +222,9 @@ def _report(
         repeat=invocation.repeat(shrink=None, **_steps_option(plan, outcome)),
         found=verdict.found,
         coverage=outcome.coverage,
+        keys=named.keys if named else (),
         shows_values=plan.shows_values,
-        notes=notes.of(plan, outcome, verdict),
+        notes=notes.of(plan, outcome, verdict, named),
         facts=invocation.facts(),
         left_out=outcome.left_out,
         explain=lambda name: outcome.catalogue[name].meaning,
@@ -230,7 +234,13 @@ def _report(
 def _choices(
     invocation: Invocation, plan: Plan, outcome: Outcome, verdict: Verdict
 ) -> dict[str, str]:
-    """Return the commands that decide a loss which the checks cannot judge."""
+    """Return the commands that decide what the run has left open."""
+    if outcome.overdue and verdict.validity is Validity.UNKNOWN and not outcome.interrupted:
+        longer = invocation.repeat(timeout=math.ceil(LONGER * max(plan.timeout_s, TIMEOUT_S)))
+        choices = {"If it needs more time": longer}
+        if plan.load or not plan.compare:  # else it has exited in the references
+            choices["If it is a service"] = invocation.repeat(service=True, loop=None)
+        return choices
     if (doubt := verdict.doubt) is None:
         return {}
     options = invocation.options
@@ -247,7 +257,7 @@ def _choices(
 def _steps_option(plan: Plan, outcome: Outcome, until: int = NEVER) -> dict[str, str]:
     """Return the --steps that repeat the faults up to a time, or nothing if the seed must do."""
     steps = [step for step, fault in outcome.steps if fault.start <= until]
-    lists_steps = 0 < len(steps) <= MAX_SPELLED and not plan.sweeps
+    lists_steps = 0 < len(steps) <= MAX_SPELLED and not (plan.sweeps or outcome.further)
     return {"steps": spell(steps)} if lists_steps else {}
 
 

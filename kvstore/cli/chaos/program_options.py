@@ -38,6 +38,12 @@ TIMEOUT_S: Final = 30.0
 
 def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
+        "--service",
+        action="store_true",
+        help="declare that the program need not exit, as --strict and --supervised also do. Any"
+        " other program passes only if it exits with 0",
+    )
+    group.add_argument(
         "--strict",
         action="store_true",
         help="let the checks alone judge the program, which need not exit: let it recover from"
@@ -77,8 +83,8 @@ def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--ready",
         metavar="SHELL_COMMAND",
-        help="delay faults until this command succeeds (default: until the program has made"
-        " no new kind of call for one second)",
+        help="delay all faults until this command succeeds (default: delay the timed faults until"
+        " the program has made no new kind of call for one second)",
     )
     group.add_argument(
         "--base-port",
@@ -95,8 +101,8 @@ def add(group: argparse._ActionsContainer) -> None:
     group.add_argument(
         "--check",
         metavar="SHELL_COMMAND",
-        help="command that must succeed once the faults end; it is retried while the program runs."
-        " With --timeout, it must succeed again if the program exits within that time",
+        help="command that must succeed once the program has exited. For a service, it is retried"
+        " once the faults end, after waiting for an exit if you pass --timeout",
     )
     group.add_argument(
         "--load",
@@ -184,7 +190,7 @@ def add(group: argparse._ActionsContainer) -> None:
         "--steps",
         type=_steps,
         help="replay only these faults of the run that --seed selects, each as FAULT@STEP"
-        " (fail@3,kill@7); 'none' injects no faults",
+        " (fail@3,kill@7) or as a repeat: line names it; 'none' injects no faults",
     )
 
 
@@ -260,6 +266,8 @@ def _check_kubernetes(
     dependents += [f"--{name}" for name in ("apply", "nodes") if getattr(options, name)]
     if dependents and not options.kubernetes:
         parser.error(f"{dependents[0]} works only with --kubernetes")
+    if options.kubernetes and any(step.call for step in options.steps or ()):
+        parser.error("--steps: a fault at a call works only without --kubernetes")
     if options.kubernetes and options.user:
         parser.error("--user does not work with --kubernetes: kube-apiserver sends no password")
 

@@ -31,7 +31,8 @@ class CallKind(NamedTuple):
     group: bytes = b""
 
     def __str__(self) -> str:
-        return " ".join(filter(None, (self.method, self.shape, self.group and quoted(self.group))))
+        group = quoted(self.group) if self.group else ""
+        return " ".join(filter(None, (self.method, self.shape, group)))
 
     @property
     def digest(self) -> str:

@@ -89,7 +89,6 @@ def restart(scene: Scene) -> Script:
     requires=Requires.LINKS,
     min_members=2,
     outlasts_leases=True,
-    repairs=True,
 )
 def partition(scene: Scene) -> Script:
     """Cut the leader or a follower off from the other members."""
@@ -172,8 +171,6 @@ def silence_watch(scene: Scene) -> Script:
     weight=2,
     length=0.5,
     after="cut-watch",
-    repairs=True,
-    closing=3,
 )
 def compact_watch(scene: Scene) -> Script:
     """Hold back the events of all open watches, then compact those revisions."""
@@ -185,7 +182,7 @@ def compact_watch(scene: Scene) -> Script:
         behind.compact()
 
 
-@_on_calls(method=Cluster.cut_watch, needs=Need.WATCH, weight=2, length=0, closing=4)
+@_on_calls(method=Cluster.cut_watch, needs=Need.WATCH, weight=2, length=0)
 def cut_watch(scene: Scene) -> Script:
     """Hold back events, then cut all watch streams. Cut them again as soon as they reopen."""
     delay_s = scene.random.randint(7, 15) / 10
@@ -205,8 +202,6 @@ def cut_watch(scene: Scene) -> Script:
     misleads=("lease", "lock", "expiry", "keepalive", "metadata", "requests"),
     needs=Need.LEASE,
     length=0,
-    repairs=True,
-    closing=1,
 )
 def expire_lease(scene: Scene) -> Script:
     """Expire all leases."""
@@ -215,7 +210,7 @@ def expire_lease(scene: Scene) -> Script:
     yield (yield from retrying(scene.cluster.expire_lease))
 
 
-@_on_calls(method=Cluster.fail_release, needs=Need.RELEASE, closing=5)
+@_on_calls(method=Cluster.fail_release, needs=Need.RELEASE)
 def fail_release(scene: Scene) -> Script:
     """Reject all requests that release a lock or another leased key."""
     error = scene.random.choice(["no-leader", "leader-changed", "timeout"])
@@ -224,7 +219,7 @@ def fail_release(scene: Scene) -> Script:
     yield injection
 
 
-@_on_calls(method=Cluster.expire_tokens, instant=True, needs=Need.LOGIN, length=0, closing=2)
+@_on_calls(method=Cluster.expire_tokens, instant=True, needs=Need.LOGIN, length=0)
 def expire_tokens(scene: Scene) -> Script:
     """Expire all auth tokens."""
     scene.on_incident(lambda: True)

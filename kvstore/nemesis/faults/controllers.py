@@ -194,7 +194,7 @@ def _on_etcd_calls(on_calls: Kind, reach: Reach = Reach.MEMBERS) -> Kind:
     """Return the "etcd-" variant. It hits kube-apiserver, and so the program only indirectly."""
     name = on_calls.name
     meaning = f"Inject the {name} fault between kube-apiserver and etcd."
-    return replace(on_calls, name=f"etcd-{name}", meaning=meaning, reach=reach, after="", closing=0)
+    return replace(on_calls, name=f"etcd-{name}", meaning=meaning, reach=reach, after="")
 
 
 IN_FRONT: Final = (

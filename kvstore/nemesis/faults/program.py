@@ -37,9 +37,7 @@ CANDIDATE_LINES: Final = 6
 """A freeze picks among this many upcoming lines that read a clock or call the cluster."""
 AIMED_KILL_SHARE: Final = 0.8
 """Share of the kills that wait for a write. The other kills come at any moment."""
-_on_copies = partial(
-    kind, Reach.PROCESSES, requires=Requires.PROGRAM, needs=Need.COPY, repairs=True
-)
+_on_copies = partial(kind, Reach.PROCESSES, requires=Requires.PROGRAM, needs=Need.COPY)
 
 
 def _draw_copy(scene: Scene, copies: list[Copy]) -> Copy:

@@ -70,7 +70,6 @@ def _with_failing_recovery(
         requires=Requires.PROXY,
         method=None,
         after=incident.after or incident.name,
-        closing=0,
     )
 
 

@@ -1,7 +1,7 @@
 """Runs the program without faults, if only that can tell whether a fault has done harm.
 
-That is so if the checks suspect a lost or left-over watch or key, and if the program has not
-exited: it may be a test that hangs, or a service.
+That is so if the checks suspect a lost or left-over watch or key, and if a program that should
+exit has stalled: it may hang, or it may always pause for that long.
 
 The two runs cannot overlap, because the program may have fixed ports and files. So a suspicion
 ends a strict run with faults, and that run starts over if the control run clears the program.
@@ -9,22 +9,26 @@ ends a strict run with faults, and that run starts over if the control run clear
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from kvstore.cluster.recording import file
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.cluster.recording.run import Exit, Recording
 from kvstore.nemesis.progress import Progress
-from kvstore.testing.chaos import trial
+from kvstore.testing.chaos import stalls, trial
 from kvstore.testing.chaos.outcome import Outcome
 from kvstore.testing.chaos.plan import Plan
-from kvstore.testing.chaos.run import STOPPED, Run
+from kvstore.testing.chaos.run import Run
 from kvstore.testing.checks.verdict import Verdict
 
 _POLL_S: Final = 1.0
+_HANG_FACTOR: Final = 2
+"""A hang lasts this many times as long as any stall without faults, since machines vary."""
 
 
 class Control:
@@ -33,24 +37,26 @@ class Control:
     def __init__(self, run_trial: Callable[[Plan, Progress], Outcome]) -> None:
         self._run_trial = run_trial
         self._recording: Recording | None = None
-        self._staying: int | None = None
-        """The number of copies that do not exit without faults, once that is known."""
+        self._usual_stall_s: float | None = None
+        """The longest stall without faults, once it is known. It is infinite without an exit."""
 
     def trial(self, plan: Plan, progress: Progress) -> Outcome:
         """Run a trial with faults, and then a control run if the verdict depends on one."""
         plan = replace(plan, control=self._recording)
         outcome = self._run_trial(plan, progress)
-        if outcome.hung and not (plan.loop or plan.compare or outcome.untested):
-            self._judge_hang(plan, progress, outcome)
-            plan = replace(plan, control=self._recording)
         outcome.control = plan.control
-        if outcome.untested or outcome.interrupted or outcome.differences:
+        if outcome.overdue and not (outcome.untested or outcome.interrupted):
+            self._judge_hang(plan, progress, outcome)
+        if outcome.untested or outcome.interrupted or outcome.differences or outcome.overdue:
             return outcome
         verdict = plan.judge(outcome.recording)
         if not verdict.needs_control:
             return outcome
         progress.say("A watch or a leased key seems lost or left over, so a control run follows.")
-        self._run_control(plan, progress, outcome, partial(self._observe, verdict))
+        if self._run_control(plan, progress, outcome, partial(self._observe, verdict)):
+            outcome.control = self._recording
+        else:
+            self._recording = plan.control
         if outcome.untested or outcome.interrupted or not verdict.errors:
             return outcome
         if replace(plan, control=outcome.control).judge(outcome.recording).errors:
@@ -59,29 +65,27 @@ class Control:
         return self.trial(plan, progress)  # recurses only once, as the control run now exists
 
     def _judge_hang(self, plan: Plan, progress: Progress, outcome: Outcome) -> None:
-        """Let a hang stand as a failure only if the program exits without faults."""
-        if self._staying is None and outcome.hits:
-            progress.say(
-                "The program has not exited, so a control run shows whether it does without faults."
-                " For a service, --strict or --check saves that run."
+        """Fail a program that has stalled, if it exits without faults and never stalls so long."""
+        assert outcome.overdue is not None
+        recording = outcome.recording
+        stall_s = stalls.final_s(recording)
+        if not outcome.hits or stall_s < max(plan.timeout_s, stalls.longest_ttl_s(recording)):
+            return
+        if self._usual_stall_s is None:
+            progress.say("The program has stalled, so a control run shows whether it always does.")
+            once = replace(plan, loop=False)
+            control = self._run_control(once, progress, outcome, partial(_await_exits, recording))
+            if control is None:
+                return
+            self._usual_stall_s = (
+                math.inf if control.still_ran else stalls.longest_s(control.recording)
             )
-            self._run_control(plan, progress, outcome, partial(self._await_exits, outcome))
-        if outcome.hits and self._staying is not None and self._staying < outcome.hung:
+        if stall_s > _HANG_FACTOR * self._usual_stall_s:
+            outcome.culprit, waited_s = outcome.overdue
+            outcome.hung = True
+            text = f"still ran {waited_s:.0f} s after healing, without progress for {stall_s:.0f} s"
+            outcome.recording = _with_failure(recording, outcome.culprit.name, text)
             outcome.notes.append("Without faults, it exits.")
-            return
-        if outcome.culprit in outcome.processes:  # else it is the control run's
-            outcome.culprit = None
-        outcome.hung = 0
-        outcome.recording = _without_hang(outcome.recording)
-        if outcome.interrupted or outcome.untested:
-            outcome.notes.append("The program had not exited after the faults.")
-            return
-        outcome.is_service = True
-        outcome.notes.append(
-            f"The program did not exit within {outcome.recording.end / NS_PER_S:.0f} s even without"
-            " faults, so only the checks have judged it. If it is a test that needs longer, raise"
-            " --timeout. For a service, --strict looks harder."
-        )
 
     def _run_control(
         self,
@@ -89,39 +93,22 @@ class Control:
         progress: Progress,
         outcome: Outcome,
         observe: Callable[[Run], Awaitable[None]],
-    ) -> None:
+    ) -> Outcome | None:
+        """Return the control run, or None after noting in `outcome` why it is of no use."""
         directory = plan.directory / "control"
         directory.mkdir(exist_ok=True)
         fault_free = replace(plan, steps=(), faults=(), directory=directory)
         control = trial.run(fault_free, progress, phases=observe)
         if control.interrupted:
-            self._recording = plan.control
             outcome.interrupted = True
-            return
-        if control.culprit or control.untested or self._recording is None:
-            self._recording = plan.control
-            self._staying = None
+            return None
+        if control.culprit or control.untested:
             outcome.culprit = control.culprit
-            why = control.untested or "the program failed"
-            outcome.untested = (
-                f"the verdict needed a control run without faults, but there {why}. The program"
-                f" must be able to start again on an empty cluster; its logs are in {directory}"
-            )
-            return
-        outcome.control = self._recording
+            outcome.untested = cannot_repeat(control, directory)
+            return None
         with contextlib.suppress(OSError):  # a full disk must not cost the verdict
-            file.save(self._recording, directory)
-
-    async def _await_exits(self, hung: Outcome, run: Run) -> None:
-        """Give the program as much time as it has had with faults."""
-        if not (await run.first_call() and await run.is_ready()):
-            return
-        end = hung.recording.end
-        run.progress.phase("control run without faults", (end - run.now()) / NS_PER_S)
-        while run.running >= hung.hung and run.now() < end and not run.over.is_set():
-            await run.wait(min(_POLL_S, (end - run.now()) / NS_PER_S))
-        self._recording = run.recording()
-        self._staying = run.running
+            file.save(control.recording, directory)
+        return control
 
     async def _observe(self, verdict: Verdict, run: Run) -> None:
         """Record the control run until it confirms a suspicion, or has run long enough."""
@@ -139,10 +126,30 @@ class Control:
             await run.wait(_POLL_S)
 
 
-def _without_hang(recording: Recording) -> Recording:
-    """Return the recording as if chaos had stopped the program. A hang is its only failure."""
+def cannot_repeat(control: Outcome, directory: Path) -> str:
+    """Return why a run says nothing about the program, if its control run has failed."""
+    why = control.untested or "the program failed"
+    return (
+        f"the verdict needed a control run without faults, but there {why}. The program must be"
+        f" able to start again on an empty cluster, so let --setup remove any files that it"
+        f" leaves; its logs are in {directory}"
+    )
+
+
+async def _await_exits(stalled: Recording, run: Run) -> None:
+    """Give the program as much time as it has had with faults."""
+    if await run.first_call() and await run.is_ready():
+        left_s = (stalled.end - run.now()) / NS_PER_S
+        run.progress.phase("control run without faults", left_s)
+        await run.wait(left_s)
+    run.outcome.still_ran = bool(run.running)
+
+
+def _with_failure(recording: Recording, name: str, text: str) -> Recording:
+    """Return the recording with a failure in place of the moment when chaos stopped a copy."""
+    failure = Exit(recording.end, text, failed=True)
     processes = [
-        replace(p, exits=[Exit(end.time, STOPPED) if end.failed else end for end in p.exits])
-        for p in recording.processes
+        replace(each, exits=[*each.exits[:-1], failure]) if each.name == name else each
+        for each in recording.processes
     ]
     return replace(recording, processes=processes)

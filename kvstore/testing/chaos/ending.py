@@ -20,7 +20,7 @@ _STABLE_POLL_S: Final = 0.2
 
 
 async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False) -> None:
-    """Fail a program that hangs; `Control` may clear it. Raises Untested in a reference."""
+    """Wait for a program that is no service. Raises Untested in a reference."""
     run.progress.phase("waiting for the program to exit", seconds)
     await run.wait(seconds)
     if not run.over.is_set() and is_reference:
@@ -30,9 +30,7 @@ async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False
         )
     if not run.over.is_set():
         copy = next((copy for copy in run.copies if copy.running), run.copies[0])
-        copy.exits.append(Exit(run.now(), f"still ran {seconds:.0f} s after healing", True))
-        run.fail(copy)
-        run.outcome.hung = run.running
+        run.outcome.overdue = copy, seconds
 
 
 async def probe(run: Run) -> None:
@@ -42,50 +40,32 @@ async def probe(run: Run) -> None:
     if plan.ready and not plan.supervised and run.readiness.is_awaited:
         await run.is_ready()
     if plan.check and run.outcome.culprit is None:
-        check = run.processes.shell(CHECK, plan.check, Role.CHECK)
-        is_final = await _check(run, check)
-        if not (is_final or plan.supervised or plan.compare or plan.kubernetes):
-            await _check_after_exit(run, check)
+        may_exit = not (plan.supervised or plan.compare or plan.kubernetes)
+        if plan.may_take_s and run.running and may_exit:
+            run.progress.phase("waiting for the program to exit", plan.may_take_s)
+            await run.wait(plan.may_take_s)
+        if not run.has_failed():
+            await _check(run, run.processes.shell(CHECK, plan.check, Role.CHECK))
 
 
-async def _check_after_exit(run: Run, check: Copy) -> None:
-    """Check again if the program ends in time. The check may have passed on half of its work."""
-    if run.plan.may_take_s:
-        run.progress.phase("waiting for the program to exit", run.plan.may_take_s)
-        await run.wait(run.plan.may_take_s)
-    if not run.over.is_set():
-        remedy = "raise" if run.plan.may_take_s else "pass"
-        run.outcome.notes.append(
-            "The program still ran when the check passed, and was stopped. If it is meant to exit,"
-            f" {remedy} --timeout to check again then."
-        )
-    elif not run.has_failed():
-        await _check(run, check)
-
-
-async def _check(run: Run, check: Copy) -> bool:
-    """Run the check until it passes: a service may need time to recover.
-
-    Return whether the result is final: the check has failed, or the program had ended before.
-    """
-    earlier = len(check.exits)
+async def _check(run: Run, check: Copy) -> None:
+    """Run the check until it passes: a service may need time to recover."""
     run.progress.phase("checking", run.plan.timeout_s)
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(run.plan.timeout_s):
             while True:
                 last_try = run.over.is_set()
                 if await check.run() == 0:
-                    if failed := len(check.exits) - earlier - 1:
+                    if failed := len(check.exits) - 1:
                         note = f"The check failed {count(failed, 'time')} before it passed."
                         run.outcome.notes.append(note)
-                    return last_try
+                    return
                 if last_try:
                     break
                 await run.wait(CHECK_AGAIN_S)
-    if len(check.exits) == earlier:
+    if not check.exits:
         check.exits.append(Exit(run.now(), f"hung for {run.plan.timeout_s:g} s"))
     run.fail(check)
-    return True
 
 
 async def run_on(run: Run, healing: int) -> None:
@@ -98,19 +78,21 @@ async def run_on(run: Run, healing: int) -> None:
 async def _run_without_faults(run: Run, healing: int) -> None:
     """Let the program run on without faults, so that the last incidents can be judged."""
     plan = run.plan
-    if not (plan.strict or plan.supervised) and run.outcome.culprit is None:
+    stays = plan.strict or plan.is_only_a_service
+    if not (stays or plan.supervised) and run.outcome.culprit is None:
         run.passed_at = run.now()
     may_take_s = 0 if plan.check or plan.compare else plan.may_take_s
     waits = after_healing.waits(
         lambda: (run.now() - healing) / NS_PER_S,
         run.incidents.judge,
-        max(FAULT_FREE_S, may_take_s) if plan.strict else 0,
+        max(FAULT_FREE_S, may_take_s) if stays else 0,
         after_healing.longest_wait_s(plan.patience_s),
     )
     while not run.over.is_set() and (wait_s := await asyncio.to_thread(next, waits, 0.0)):
         run.progress.phase("waiting without faults", wait_s)
         await run.wait(wait_s)
     alive = not run.over.is_set() and not run.incidents.failed
+    run.outcome.still_ran |= plan.is_only_a_service and alive
     if plan.strict and not (plan.check or plan.compare or plan.supervised) and alive:
         run.outcome.notes.append(
             "The program still ran, and was stopped. To wait for its exit, pass --timeout."

@@ -24,7 +24,7 @@ from kvstore.testing.chaos.plan import Plan
 from kvstore.testing.chaos.schedule import Timed
 
 CLOSING_SHARE: Final = 0.25
-"""The largest fraction of a run reserved for its final faults (see `schedule.closing`)."""
+"""The largest fraction of a controller's run reserved for `schedule.closing`."""
 _POLL_S: Final = 0.1
 
 
@@ -87,6 +87,7 @@ class Injector:
         paused = False
         for each in timed:
             if not paused:
+                await self._await_need(each.name)
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(over.wait(), each.pause_s)
                 extra_s = min(await ready(), latest_end - self._end)
@@ -107,6 +108,15 @@ class Injector:
                     self._missed[catalogue[each.name].needs] = record.end
                 if record.effect or not over.is_set():  # omit a fault cut short by the run's end
                     self._outcome.steps.append((each.step, record))
+
+    async def _await_need(self, name: str) -> None:
+        """Let the only fault of a run wait until the program has something that it can hit."""
+        plan = self._plan
+        end = time.monotonic() + plan.timeout_s
+        while len(plan.steps or ()) == 1 and plan.catalogue[name].lacking(self._activity):
+            if self._nemesis.stop.is_set() or time.monotonic() > end:
+                return
+            await asyncio.sleep(_POLL_S)
 
     async def _inject(self, each: Timed) -> records.Fault:
         earlier = len(self._nemesis.injected)
@@ -157,36 +167,27 @@ class Injector:
         plan = self._plan
         closing = [] if plan.loop else schedule.closing(names, plan.catalogue)
         named = set(plan.named_faults).intersection(names)
-        displaced: list[str] = []
         while names:
             usable = [kind for kind in closing if not kind.lacking(self._activity)]
             kept_s = min(len(usable) * (plan.pause_s + plan.fault_s), CLOSING_SHARE * plan.seconds)
             if time.monotonic() >= self._end - (0 if named else kept_s):
                 break
             each = next(endless)
-            if each.name not in displaced:
-                displaced.append(each.name)
-            each = each._replace(name=self._overdue() or displaced.pop(0))
             named.discard(each.name)
             yield each
         for name in plan.owed:
             if name in names and not self._was_injected(name):
                 yield next(endless)._replace(name=name)
         self._closing_due = time.monotonic()
-        # On Kubernetes, close even if named faults remain: one can last a whole Lease duration.
-        for kind in () if named and not plan.kubernetes else closing:
+        # Close even if named faults remain: one can last a whole Lease duration.
+        for kind in closing:
             if not kind.lacking(self._activity):
                 yield next(endless)._replace(name=kind.name)
 
-    def _overdue(self) -> str:
-        """Return a fault of `Plan.first` that was skipped or missed, and could hit now; or ""."""
-        passed_over = {*self._outcome.unfelt, *self._outcome.missed}
-        skipped = (name for name in self._plan.first if name in passed_over)
-        return next((n for n in skipped if not self._was_injected(n) and not self._skips(n)), "")
-
     def _was_injected(self, name: str) -> bool:
         """Return whether a fault has hit or used up its tries. A strict run retries a miss once."""
-        tries = [fault for step, fault in self._outcome.steps if step.name == name]
+        timed = (each for each in self._outcome.steps if not each[0].call)
+        tries = [fault for step, fault in timed if step.name == name]
         return any(fault.effect for fault in tries) or len(tries) > (self._met is not None)
 
     def _skips(self, name: str) -> bool:

@@ -8,10 +8,12 @@ from typing import Final
 from kvstore.cluster.faults.calls import SCRATCH_KEY
 from kvstore.cluster.recording.records import NS_PER_S, Validity
 from kvstore.cluster.recording.run import Recording, Role
+from kvstore.nemesis import steps
 from kvstore.testing.chaos import ports
 from kvstore.testing.chaos.compare.expected import How
 from kvstore.testing.chaos.copies import LOG_BYTES, OUTPUT_LAG_NS
 from kvstore.testing.chaos.doubts import evidence
+from kvstore.testing.chaos.doubts.named_keys import NamedKeys
 from kvstore.testing.chaos.outcome import Outcome
 from kvstore.testing.chaos.output import last_words
 from kvstore.testing.chaos.plan import Plan
@@ -24,26 +26,48 @@ MAX_RESTARTS: Final = 5
 MAX_FAILING_KINDS: Final = 3
 MAX_CHECK_LINES: Final = 200
 """How many of a failed check's last lines are searched for keys and values."""
+MAX_OWN_LINES: Final = 30
+"""The same for the program, whose failure is at the end of its log."""
 
 
-def of(plan: Plan, outcome: Outcome, verdict: Verdict) -> list[str]:
+def of(plan: Plan, outcome: Outcome, verdict: Verdict, named: NamedKeys | None) -> list[str]:
     is_timed = plan.steps is None and (not plan.sweeps or plan.has_seconds)
     stepped = dict.fromkeys(step.name for step in plan.steps or ())
     general = _notes(outcome, verdict.validity, plan.faults if is_timed else list(stepped))
     doubts = [*_failing_requests(outcome.recording, verdict), *_panics(outcome)]
     if "two-leaders" not in plan.allowed:
         doubts += _election(outcome.recording)
-    calls = _calls_in_doubt(outcome, verdict)
+    calls = _calls_in_doubt(outcome, verdict, named)
     return [*calls, *verdict.notes, *doubts, *_advice(plan, outcome, verdict), *general]
 
 
-def _calls_in_doubt(outcome: Outcome, verdict: Verdict) -> list[str]:
-    """Return the evidence for a failure of --check, which sees only the final state."""
-    if not (outcome.culprit and outcome.has_failed_check and outcome.hits):
+def named_keys(outcome: Outcome, verdict: Verdict) -> NamedKeys | None:
+    """Return the keys in the last words of a program that has failed by exiting."""
+    copy = outcome.culprit
+    if not (copy and _has_evidence(outcome)) or outcome.has_failed_check or outcome.hung:
+        return None
+    lines = list(copy.last_output())[-MAX_OWN_LINES:]
+    # Earlier lines are a log, which names keys that have nothing to do with the failure.
+    last = [line for line in lines if line.time > lines[-1].time - OUTPUT_LAG_NS]
+    return NamedKeys(verdict.run, [without_ansi(line.text) for line in last])
+
+
+def _has_evidence(outcome: Outcome) -> bool:
+    return bool(outcome.hits) and not outcome.untested
+
+
+def _calls_in_doubt(outcome: Outcome, verdict: Verdict, named: NamedKeys | None) -> list[str]:
+    """Return the evidence for a failure of the program or of --check."""
+    if not (outcome.culprit and _has_evidence(outcome)):
         return []
-    last = list(outcome.culprit.last_output())[-MAX_CHECK_LINES:]
+    writes = list(named.lines()) if named else []
+    if named and named.has_faults:
+        return writes
+    most = MAX_CHECK_LINES if outcome.has_failed_check else MAX_OWN_LINES
+    last = list(outcome.culprit.last_output())[-most:]
     kills = {copy.name: copy.kills for copy in outcome.processes}
-    return evidence.lines(verdict.run, kills, "\n".join(without_ansi(line.text) for line in last))
+    output = "\n".join(without_ansi(line.text) for line in last)
+    return [*writes, *evidence.lines(verdict.run, kills, output)]
 
 
 def _failing_requests(recording: Recording, verdict: Verdict) -> Iterator[str]:
@@ -117,7 +141,7 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
 def _how_to_kill(plan: Plan) -> str:
     if plan.steps is not None:
         # As early as possible, because the program may exit before a further step.
-        taken = {step.number for step in plan.steps}
+        taken = set(steps.timed(plan.steps))
         number = min(set(range(1, len(taken) + 2)) - taken)
         return f"add {KILL}@{number} to --steps"
     return f"run it with only --faults {KILL}" if KILL in plan.faults else "pass --restartable"
@@ -131,8 +155,7 @@ def _advice_on_exit(plan: Plan, outcome: Outcome) -> Iterator[str]:
     if outcome.culprit is None or outcome.culprit.name not in plan.names:
         return
     if outcome.hung:
-        service = " For a service, replace --loop with --strict." if plan.loop else ""
-        yield f"If it needs more time, raise --timeout.{service}"
+        yield "If it needs more time, raise --timeout."
     elif not outcome.call_count and not plan.kubernetes:
         yield f"To reach the cluster, {ports.advice(plan.ports, plan.size)}."
     elif plan.is_service and not plan.supervised and outcome.hits:
@@ -152,8 +175,8 @@ def _no_watched_key_changed(recording: Recording) -> bool:
 def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[str]:
     notes = list(outcome.notes)
     if validity is Validity.VALID:
-        hit = {fault.name for _, fault in outcome.steps if fault.effect}
-        missed = {name: outcome.with_need(name) for name in outcome.missed}
+        hit = set(outcome.all_hits)
+        missed = {name: outcome.with_need(name) for name in outcome.missed if name not in hit}
         missed |= {n: f"{n} (needs {need})" for n, need in outcome.unfelt.items() if n not in hit}
         # Omit a combined fault such as "a+b" if "a" is listed already.
         if listed := [
@@ -161,7 +184,7 @@ def _notes(outcome: Outcome, validity: Validity, faults: Sequence[str]) -> list[
         ]:
             notes.append(f"Nothing to hit while they lasted: {', '.join(listed)}.")
         tried = {step.name for step, _ in outcome.steps} | {*outcome.left_out, *outcome.unfelt}
-        if untried := [name for name in faults if name not in tried]:
+        if untried := [name for name in faults if name not in tried | hit]:
             notes.append(f"The run ended before these faults came: {', '.join(untried)}.")
     for copy, end in outcome.restarted[:MAX_RESTARTS]:
         last = printable(last_words(copy.output, end.time + OUTPUT_LAG_NS), 200)

@@ -7,6 +7,7 @@ from typing import Final
 from kvstore.cluster.recording import records
 from kvstore.cluster.recording.records import NS_PER_S, Validity
 from kvstore.cluster.recording.run import Exit, Recording, Role
+from kvstore.nemesis.aimer import Aimer
 from kvstore.nemesis.faults import failing_writes
 from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.steps import Step
@@ -38,17 +39,21 @@ class Outcome:
     Attributes:
         call_count: all calls of the program, including those that the recording has dropped.
         culprit: the process whose output explains the failure.
-        hung: the number of copies that have failed by not exiting.
-        is_service: the program did not exit, and does not do so without faults either.
+        overdue: a copy that should have exited, and how long chaos waited for that after healing.
+        hung: that copy has failed, because it stalled and does not do so without faults.
+        gave_up: the program has exited cleanly at its start, after an aimed fault.
+        aimer: what the run has shown of the kinds of calls, unless no fault was aimed at them.
+        lasting: the plan's faults on watches, leases and logins for which the program had any.
+        further: the later runs of the series, if all have passed.
         restarted: the exits after which a supervisor has started a copy again.
         unspent_s: the time of the faults that never came, because the program had exited.
         interrupted: a signal has ended the trial, or a run without faults that it needed.
         untested: why the run says nothing about the program, as a clause.
         unfelt: the faults that were skipped, with what the program lacked.
         state: with --compare, the final state, unless the run has failed before.
-        still_ran: the program was still running when `state` was read.
+        still_ran: the program was still running when `state` was read, or else at the end.
         work_s: when the work that led to `state` ended.
-        found, coverage: a sweep's findings, and its table of writes by faults.
+        found, coverage: a sweep's findings, and the table of calls by faults.
         control: the recording of the control run, if the checks have needed one.
     """
 
@@ -58,8 +63,12 @@ class Outcome:
     steps: list[tuple[Step, records.Fault]] = field(default_factory=list)
     call_count: int = 0
     culprit: Copy | None = None
-    hung: int = 0
-    is_service: bool = False
+    overdue: tuple[Copy, float] | None = None
+    hung: bool = False
+    gave_up: bool = False
+    aimer: Aimer | None = None
+    lasting: Sequence[str] = ()
+    further: list[Outcome] = field(default_factory=list)
     restarted: list[tuple[Copy, Exit]] = field(default_factory=list)
     unspent_s: float = 0.0
     interrupted: bool = False
@@ -78,8 +87,14 @@ class Outcome:
 
     @property
     def hits(self) -> list[tuple[Step, records.Fault]]:
-        """The faults that had an effect."""
-        return [(step, fault) for step, fault in self.steps if fault.effect]
+        """The faults that had an effect, in the order of their ends."""
+        hits = ((step, fault) for step, fault in self.steps if fault.effect)
+        return sorted(hits, key=lambda each: each[1].end)
+
+    @property
+    def all_hits(self) -> list[str]:
+        """The names of the faults that had an effect in this run or a further one."""
+        return [fault.name for run in (self, *self.further) for _, fault in run.hits]
 
     @property
     def has_failed_check(self) -> bool:
@@ -101,7 +116,6 @@ class Outcome:
 
 def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
     """Return the verdict, and a one-sentence summary for the user."""
-    named = plan.named_faults if plan.steps is None else ()
     judged = replace(plan, control=outcome.control).judge(outcome.recording)
     if outcome.differences:
         judged = _with_differences(plan, judged, outcome)
@@ -123,36 +137,53 @@ def judge(plan: Plan, outcome: Outcome) -> tuple[Verdict, str]:
         unknown = replace(judged, validity=Validity.UNKNOWN, doubt=None)
         so_far = f"{count(outcome.call_count, 'call')} and {count(len(outcome.hits), 'fault')}"
         return unknown, f"Unknown: the run was interrupted after {so_far}, without a result."
-    why = _unproven(outcome, named, judged) or _closing_fault_missed(plan, outcome)
-    if absent := _absence(plan, outcome, judged):
-        why = f"{absent.fact}, and {why}" if why else f"{absent.fact}; {absent.advice}"
-    if not why and outcome.is_service:
+    why = _unfinished(outcome) or ("" if plan.is_further else _too_little(plan, outcome, judged))
+    if not why and plan.is_only_a_service and outcome.still_ran:
         why = untested.service_idle(judged)
-    if not why and plan.strict and plan.load and not plan.compare:
-        why = untested.load_missed(judged.run)
+    if not (why or judged.doubt):
+        why = judged.reason
     if why:
         unknown = replace(judged, validity=Validity.UNKNOWN, doubt=None)
-        result = "nothing failed" if outcome.is_service else "the program passed"
+        has_passed = not (_unfinished(outcome) or plan.is_only_a_service)
+        result = "the program passed" if has_passed else "nothing failed"
         return unknown, f"Unknown: {result}, but {why}."
     if judged.doubt:
         return judged, f"Unknown: nothing failed, but {judged.doubt.text}. {DOUBT}"
-    hits = [fault.name for _, fault in outcome.hits]
+    hits = outcome.all_hits
     tried = f"{count(len(hits), 'fault')} of {count(len(set(hits)), 'kind')}"
     if table := outcome.coverage:
         reached = f"{table.count(Result.PASSED)} of {count(table.count(*Result), 'fault')}"
         return judged, f"Valid: the program passed, and {reached} on its writes were reached."
-    calls = count(outcome.call_count, "call")
-    role = " as a service" if outcome.is_service else ""
+    calls = count(sum(run.call_count for run in (outcome, *outcome.further)), "call")
+    role = " as a service" if plan.is_only_a_service else ""
     return judged, f"Valid: the program passed{role}, with {calls} under {tried}."
+
+
+def _unfinished(outcome: Outcome) -> str:
+    """Say why the program was not tested to its end, or return ""."""
+    if outcome.gave_up:
+        return "the program gave up at its start, so nothing else was tested"
+    if outcome.overdue:
+        return f"the program still ran {outcome.overdue[1]:.0f} s after healing, and was stopped"
+    return ""
+
+
+def _too_little(plan: Plan, outcome: Outcome, judged: Verdict) -> str:
+    """Say why a program that has passed met too few faults or too little work, or return ""."""
+    named = plan.named_faults if plan.steps is None else ()
+    why = _unproven(outcome, named, judged) or _closing_fault_missed(plan, outcome)
+    if absent := _absence(plan, outcome, judged):
+        why = f"{absent.fact}, and {why}" if why else f"{absent.fact}; {absent.advice}"
+    if not why and plan.strict and plan.load and not plan.compare:
+        why = untested.load_missed(judged.run)
+    return why
 
 
 def _absence(plan: Plan, outcome: Outcome, judged: Verdict) -> absence.Absence | None:
     if plan.compare:  # the same state proves that the program has done its work
         return None
     unspent_ns = round(outcome.unspent_s * NS_PER_S)
-    return absence.find(
-        judged.run, unspent_ns=unspent_ns, is_service=plan.is_service or outcome.is_service
-    )
+    return absence.find(judged.run, unspent_ns=unspent_ns, is_service=plan.is_service)
 
 
 def _with_differences(plan: Plan, judged: Verdict, outcome: Outcome) -> Verdict:

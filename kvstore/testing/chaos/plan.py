@@ -1,7 +1,7 @@
 """The settings of one trial, and the command line and environment that the program gets."""
 
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
@@ -10,6 +10,7 @@ from kvstore.cluster.kubernetes.manifests import Manifest
 from kvstore.cluster.processes import program
 from kvstore.cluster.proxies.rpcs.own_user import OwnUser
 from kvstore.cluster.proxies.rpcs.proxy import PROGRAM
+from kvstore.cluster.recording.call_kinds import CallKinds
 from kvstore.cluster.recording.run import Recording
 from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS
 from kvstore.nemesis.kind import Kind
@@ -33,9 +34,12 @@ class Plan:
         first: the faults that begin each round, in this order.
         owed: the faults that come once even if `seconds` are over.
         steps: the only steps to run; None for all that fit into `seconds`.
-        may_take_s: with `strict` or `check`, how long to wait for the program to exit by itself.
+        may_take_s: how long to wait for a service to exit by itself.
         cluster: the arguments for `Cluster` that the user has chosen.
         control: the recording of a control run, if an earlier trial has needed one.
+        kinds: sorts the program's calls. The runs of a series share it.
+        spared: the aimed steps at which the program gives up.
+        is_further: an earlier run has passed, so this one need not prove that faults touch it.
     """
 
     command: Sequence[str]
@@ -43,6 +47,7 @@ class Plan:
     load: str = ""
     setup: str = ""
     ready: str = ""
+    service: bool = False
     supervised: bool = False
     ports: Sequence[int] = ()
     compare: bool = False
@@ -75,6 +80,9 @@ class Plan:
     cluster: dict[str, Any]
     directory: Path
     control: Recording | None = None
+    kinds: CallKinds = field(default_factory=CallKinds)
+    spared: Collection[Step] = ()
+    is_further: bool = False
 
     def judge(self, recording: Recording) -> verdict.Verdict:
         return verdict.judge(
@@ -84,6 +92,7 @@ class Plan:
             denied=self.denied,
             patience_s=self.patience_s,
             control=self.control,
+            needs_fault=not self.is_further,
         )
 
     @property
@@ -92,8 +101,13 @@ class Plan:
 
     @property
     def is_service(self) -> bool:
-        """Whether the program can be judged without waiting for it to exit."""
-        return bool(self.check or self.strict or self.supervised)
+        """Whether the user has declared that the program need not exit. A sweep is for services."""
+        return self.service or self.strict or self.supervised or self.sweeps
+
+    @property
+    def is_only_a_service(self) -> bool:
+        """Whether a service has nothing to pass but the usual checks, and being at work."""
+        return self.service and not (self.strict or self.supervised or self.check or self.compare)
 
     @property
     def sweeps(self) -> bool:

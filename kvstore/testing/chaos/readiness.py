@@ -1,4 +1,4 @@
-"""Keeps faults away from a copy that is starting.
+"""Keeps timed faults away from a copy that is starting.
 
 Many services exit if a call fails during their start, and leave the rest to their supervisor. A
 copy is ready once ``--ready`` succeeds, or else once it has stopped making new kinds of calls.
@@ -81,9 +81,14 @@ class Readiness:
     async def _settle(self, copy: Copy, exits: int) -> None:
         since = copy.exits[exits - 1].time if exits else 0
         kinds = set[tuple[str, bytes]]()
+        hit_at = 0
         idle_at = latest = time.monotonic() + LONGEST_S
         while self._is_starting(copy, exits) and time.monotonic() < min(idle_at, latest):
             for call in self._calls_of(copy.name, since):
+                if call.hits and call.hits[-1].time > hit_at:  # an aimed fault delays the start
+                    hit_at = call.hits[-1].time
+                    idle_at = time.monotonic() + IDLE_S
+                    latest = max(latest, idle_at)
                 if new := _kinds(call) - kinds:
                     kinds |= new
                     idle_at = time.monotonic() + IDLE_S

@@ -59,7 +59,7 @@ class Restarts:
         """Return whether a restart follows the exit that a copy has just made, and record that."""
         if self.on_exit_before_crash and not copy.crashed:
             self.on_exit_before_crash()
-            self._excuse(copy, " just before kill-copy", noted=False)
+            self.excuse(copy, " just before kill-copy", noted=False)
         elif not (
             copy.crashed or self._stepped_down(copy, code) or self._is_supervised(copy, code)
         ):
@@ -74,19 +74,18 @@ class Restarts:
             return False  # a successful exit is how such a run normally ends
         if not (self._deployment and self._deployment.has_lost_lease(copy, self.healing)):
             return False
-        self._excuse(copy, " after it had lost its Lease", noted=bool(code))
+        self.excuse(copy, " after it had lost its Lease", noted=bool(code))
         return True
 
     def _is_supervised(self, copy: Copy, code: int) -> bool:
         plan = self._plan
-        nemesis = self._nemesis
         must_exit = plan.compare and not (plan.load or plan.kubernetes)
         has_finished = not code and (plan.loop or must_exit)
-        after_a_fault = nemesis.current or any(fault.effect for fault in nemesis.injected)
+        after_a_fault = self._nemesis.current or self._has_hit()
         if not plan.supervised or has_finished or not after_a_fault:
             return False
         if not (exits := self._crash_loop(copy)):
-            self._excuse(copy, "", noted=True)
+            self.excuse(copy, "", noted=True)
             return True
         end = copy.exits[-1]
         times = f"{exits} exits after healing"
@@ -98,6 +97,10 @@ class Restarts:
             )
         return False
 
+    def _has_hit(self) -> bool:
+        """The outcome has the aimed faults, but gets a timed one only once the members serve."""
+        return any(fault.effect for fault in self._nemesis.injected) or bool(self._outcome.hits)
+
     def _crash_loop(self, copy: Copy) -> int:
         """Return the number of a copy's exits since healing if they are a crash loop, or 0."""
         if self.healing is None:
@@ -107,7 +110,7 @@ class Restarts:
         is_loop = len(exits) >= CRASH_LOOP and exits[-2] > self.healing + excused_s * NS_PER_S
         return len(exits) if is_loop else 0
 
-    def _excuse(self, copy: Copy, why: str, *, noted: bool) -> None:
+    def excuse(self, copy: Copy, why: str, *, noted: bool) -> None:
         end = copy.exits[-1] = Exit(copy.exits[-1].time, copy.exits[-1].text + why)
         is_a_repeat = copy.exits[1:] and end.time - copy.exits[-2].time < _REPEAT_NS
         if not is_a_repeat:

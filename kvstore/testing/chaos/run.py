@@ -22,7 +22,8 @@ from kvstore.nemesis.progress import Progress
 from kvstore.nemesis.real_scene import Anomaly
 from kvstore.nemesis.run_log import RunLog
 from kvstore.nemesis.sampling import sample_forever
-from kvstore.testing.chaos import habits, ports, set_up, store_events
+from kvstore.testing.chaos import habits, ports, schedule, set_up, store_events, untested
+from kvstore.testing.chaos.aiming import Aiming
 from kvstore.testing.chaos.copies import MAX_NOT_FOUND, Copy
 from kvstore.testing.chaos.incidents import Incidents
 from kvstore.testing.chaos.injector import Injector
@@ -92,6 +93,7 @@ class Run:
             progress,
             self.fail,
         )
+        self.aiming = Aiming(plan, self.outcome, self.now, progress)
         self.on_change: Callable[[Change], None] = lambda _: None
         self.running = len(self.copies)
         self._ready_at = 0
@@ -119,6 +121,8 @@ class Run:
         roles = self.processes.roles
         # On Kubernetes, discard etcd activity: it is kube-apiserver's and not the program's.
         proxy.follow(self._recorder, Activity() if self.plane else self.activity)
+        if self.outcome.aimer:
+            proxy.consult(self.outcome.aimer)
         for name in (name for name, role in roles.items() if role is Role.LOAD):
             proxy.spare(name)
         # With a fixed address or a config file, callers may share a port, so identify them by pid.
@@ -145,8 +149,8 @@ class Run:
             outcome.interrupted = True
             self.progress.fault("")
             self.over.set()  # it ends the waits of a fault's thread
-        except Untested as untested:
-            outcome.untested = outcome.untested or str(untested)
+        except Untested as why:
+            outcome.untested = outcome.untested or str(why)
         finally:
             self.progress.phase("stopping the program")
             running = [copy for copy in outcome.processes if copy.running]
@@ -167,6 +171,7 @@ class Run:
         outcome.recording = replace(recording, processes=processes)
         outcome.left_out = self.nemesis.left_out
         outcome.errors = self.nemesis.errors
+        outcome.lasting = schedule.lasting(self.plan.faults, self.activity)
         if outages := self.nemesis.outages:  # the program may have failed before `heal` said so
             outcome.untested = outcome.untested or _not_recovered(outages[0])
         findings = [
@@ -181,7 +186,8 @@ class Run:
         self.on_change(change)
 
     def has_failed(self) -> bool:
-        return self.outcome.culprit is not None or self.incidents.failed is not None
+        outcome = self.outcome
+        return outcome.culprit is not None or outcome.gave_up or self.incidents.failed is not None
 
     def has_written(self) -> bool:
         return self.activity.idle_s() < math.inf
@@ -196,7 +202,7 @@ class Run:
         return self._recorder.recording(
             calls,
             processes,
-            [fault for _, fault in outcome.steps],
+            sorted((fault for _, fault in outcome.steps), key=lambda fault: fault.start),
             lambda name: self.plan.catalogue[name].reach,
             [record for record in self._history.records if isinstance(record, Sample)],
             self.restarts.healing,
@@ -237,7 +243,12 @@ class Run:
                     copy.exits[-1] = replace(copy.exits[-1], failed=False)
                     return
                 (self.plane.request_faults.proxy if self.plane else self._proxy).forget(copy.name)
-                if self.restarts.follows(copy, code):
+                is_restarted = self.restarts.follows(copy, code)
+                if not is_restarted and self._gives_up(copy, code):
+                    if self.outcome.gave_up:
+                        return
+                    is_restarted = True
+                if is_restarted:
                     # Faults may hit a restarting copy, unless --ready or --supervised delays them.
                     if self.plan.ready or (self.plan.supervised and not deployment):
                         self.readiness.expect(copy)
@@ -255,10 +266,29 @@ class Run:
         if not self.running:
             self.over.set()
 
-    def fail(self, copy: Copy, untested: str = "") -> None:
+    def _gives_up(self, copy: Copy, code: int) -> bool:
+        """Excuse a copy that has ended cleanly because a fault hit its start.
+
+        Its first start ends the run, since it may not expect what its first write has left behind.
+        """
+        plan = self.plan
+        if code <= 0 or plan.kubernetes or self.has_failed():
+            return False
+        calls = self.calls_of(copy.name, copy.exits[-2].time if copy.exits[1:] else 0)
+        is_hit = any(call.failed and call.hits for call in calls)
+        is_starting = plan.is_service and not self._ready_at
+        if not is_hit or (untested.has_worked(calls) and not is_starting):
+            return False
+        self.restarts.excuse(copy, ", and so gave up at its start", noted=False)
+        if not (plan.loop or copy.exits[1:] or self.nemesis.injected):
+            self.outcome.gave_up = True
+            self.over.set()
+        return True
+
+    def fail(self, copy: Copy, why_untested: str = "") -> None:
         if not self.has_failed() and self.now() < self.passed_at:
             self.outcome.culprit = copy
-            self.outcome.untested = untested
+            self.outcome.untested = why_untested
         self.over.set()
 
     async def wait(self, seconds: float, *others: Awaitable[object]) -> None:
@@ -275,6 +305,7 @@ class Run:
         injector = Injector(plan, *parts, self.outcome)
         end = time.monotonic() + plan.seconds
         await injector.run(end, self.progress, partial(self._ready, injector))
+        await self.aiming.finish(end, self.over)
         return injector
 
     async def heal(self) -> int:

@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from random import Random
 from typing import Final, NamedTuple
 
+from kvstore.cluster.proxies.rpcs.activity import Activity, Need
 from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS, IN_FRONT
-from kvstore.nemesis.faults import controllers
 from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.steps import Step, timed
 
@@ -34,6 +34,8 @@ FIRST: Final = (
 )
 """The default faults that find the most bugs, which run first. Of the member faults, only `kill`
 often finds one. `cut-watch` precedes `compact-watch`, which can end a watch permanently."""
+_HELD: Final = (Need.WATCH, Need.LEASE, Need.LOGIN)
+"""What a program holds, and can lose for good."""
 
 
 class Timed(NamedTuple):
@@ -93,25 +95,25 @@ def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
     return [s._replace(name=names[s.number]) for s in first if s.number in names]
 
 
-def closing(names: Sequence[str], catalogue: Catalogue = FAULTS) -> list[Kind]:
-    """Return the faults that are repeated at the end, ordered so that none undoes another.
+def lasting(names: Sequence[str], activity: Activity) -> list[str]:
+    """Return the faults that can take away what the program holds, the likeliest to do so first."""
+    kinds = (FAULTS[name] for name in dict.fromkeys([*FIRST, *names]) if name in names)
+    return [kind.name for kind in kinds if kind.needs in _HELD and not kind.lacking(activity)]
 
-    Their damage can be permanent, but a check sees that only if no later fault repairs it.
+
+def closing(names: Sequence[str], catalogue: Catalogue) -> list[Kind]:
+    """Return the faults that are repeated at the end of a controller's run, in their order.
+
+    Any other fault can make a controller relist or restart, which would repair their damage.
     """
-    kinds = _kinds(names, catalogue)
-    last = sorted((kind for kind in kinds if kind.closing), key=lambda kind: kind.closing)
-    if catalogue is FOR_CONTROLLERS:
-        # Any other fault can make a controller relist or restart, which would repair the damage.
-        return (
-            [kind for kind in last if kind.name in controllers.KINDS] if len(set(names)) > 1 else []
-        )
-    return last if any(kind.repairs for kind in kinds) and len(kinds) > 1 else []
+    last = sorted((k for k in _kinds(names, catalogue) if k.closing), key=lambda k: k.closing)
+    return last if len(set(names)) > 1 else []
 
 
 def closing_start(names: Sequence[str], catalogue: Catalogue) -> int:
     """Return the index of the first closing fault in a controller's steps, or their length."""
     start = len(names)
-    for kind in reversed(closing(names, catalogue) if catalogue is FOR_CONTROLLERS else []):
+    for kind in reversed(closing(names, catalogue)):
         if start > 1 and names[start - 1] == kind.name:
             start -= 1
     return start

@@ -11,7 +11,6 @@ import shutil
 import time
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import Final
 
 from kvstore.cluster.credentials.security import ROOT
 from kvstore.cluster.kubernetes.programs import APISERVER, ControlPlaneError, require
@@ -27,8 +26,6 @@ from kvstore.testing.chaos.run import Run
 from kvstore.testing.chaos.sweep.phases import sweep
 from kvstore.testing.chaos.work import Goal, Work
 
-EARLY_S: Final = 2.0
-"""How long before the end of the faults a program must exit to get a note about it."""
 _Phases = Callable[[Run], Awaitable[None]]
 
 
@@ -84,6 +81,7 @@ async def _phases(run: Run, goal: Goal | None) -> None:
     work = goal and Work(run, goal)
     if not (await run.first_call() and await run.is_ready()):
         return
+    run.aiming.arm()
     if work:
         await work.prepare()
     end = (began := time.monotonic()) + plan.seconds
@@ -101,14 +99,17 @@ async def _phases(run: Run, goal: Goal | None) -> None:
             "The program changed no object during the faults. To give a controller work, apply"
             " objects, and keep changing them with --load."
         )
-    is_early = not run.running and plan.steps is None and not work
-    if is_early and (left := end - time.monotonic()) > EARLY_S:
-        outcome.notes.append(f"The program exited {left:.0f} s before the faults were over.")
+    must_exit = plan.loop or not plan.is_service
+    if not must_exit or (work and plan.load):  # else the calls at its end are still to be hit
+        run.aiming.disarm()
     healing = await run.heal()
     if work:
         await work.complete(end)
-    elif plan.loop or not plan.is_service:
+    if must_exit and not (outcome.overdue or run.has_failed()):
         end = max(end, run.restarts.last_at + plan.seconds)  # a restart may have reset its timer
-        await ending.wait_for_exits(run, max(0.0, end - time.monotonic()) + plan.timeout_s)
-    await ending.probe(run)
-    await ending.run_on(run, healing)
+        left_s = 0.0 if work else max(0.0, end - time.monotonic())
+        await ending.wait_for_exits(run, left_s + plan.timeout_s)
+    run.aiming.disarm()
+    if not (outcome.overdue or outcome.gave_up):
+        await ending.probe(run)
+        await ending.run_on(run, healing)

@@ -1,7 +1,7 @@
 """Finds a program that had no work, or could do none. Faults have then tested nothing."""
 
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 from kvstore.client import prefix_end
 from kvstore.cluster.faults.calls import SCRATCH_KEY
@@ -28,6 +28,12 @@ def no_call_succeeded(recording: Recording) -> str:
     ).most_common(1)
     failure = f"{printable(method, 80)} failed {count(times, 'time')} with {printable(error, 200)}"
     return f"none of its calls succeeded: {failure}"
+
+
+def has_worked(calls: Sequence[Call]) -> bool:
+    """Return whether a call has succeeded, apart from health checks and logins."""
+    work = (c for c in calls if c.method not in (*PROBES, "Authenticate") and c.method[:1] != "/")
+    return any(map(_has_succeeded, work))
 
 
 def load_missed(run: Run) -> str:

@@ -59,6 +59,8 @@ class Work:
         if (load := run.load) is None:
             left_s = max(0.0, end - time.monotonic())
             await ending.wait_for_exits(run, left_s + extra_s, is_reference=self.is_reference)
+            if run.outcome.overdue:
+                return
         elif not load.exits:
             run.progress.phase("waiting for the load to end")
             if not await self._until(

@@ -1,4 +1,4 @@
-"""The table of results for each write of a controller under each fault, as text and as HTML."""
+"""The table of results for each kind of call under each fault, as text and as HTML."""
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -54,4 +54,4 @@ def render(coverage: Coverage) -> str:
         rows.append([f"<b>{page.text(heading)}</b>", *[""] * len(coverage.faults)])
         for write, row in writes.items():
             rows.append([page.text(write), *(badge(row.get(fault)) for fault in coverage.faults)])
-    return page.table({"Write": "prose", **dict.fromkeys(coverage.faults, "")}, rows)
+    return page.table({"Call": "prose", **dict.fromkeys(coverage.faults, "")}, rows)

@@ -16,7 +16,7 @@ FORBIDDEN = write(1, method="create", code="403 Forbidden")
 def said(*copies, processes=(), allowed=()):
     plan = SimpleNamespace(strict=False, allowed=allowed, faults=(), steps=None, sweeps=False)
     outcome = Outcome({}, recording(*copies), list(processes))
-    return "\n".join(notes.of(plan, outcome, judge(outcome.recording)))
+    return "\n".join(notes.of(plan, outcome, judge(outcome.recording), None))
 
 
 def test_several_writers_without_a_lease_get_a_note_unless_that_is_allowed():

@@ -1,6 +1,6 @@
-"""Chooses the few cases that are nearest to a failed check, and describes them.
+"""Chooses the few cases that are nearest to a failure, and describes them.
 
-A case is near if the check's output mentions one of its keys or values, and next if the check has
+A case is near if the failure's output mentions one of its keys or values, and next if the check has
 read its keys. A number in the output can match by chance, so other kinds of case get a place too.
 """
 
@@ -31,7 +31,7 @@ _WORDS: Final = tuple(map(re.compile, (r"\w(?:[\w./:-]*\w)?", r"\w(?:[\w.-]*\w)?
 
 
 def lines(run: Run, kills: Mapping[str, Sequence[int]], output: str) -> list[str]:
-    """Return the text that follows the verdict. `output` is that of the check's last try."""
+    """Return the text that follows the verdict. `output` is that of the failure."""
     if not (found := cases.find(run, kills)):
         return ["No fault left a read or write in doubt. The report shows lost watches and leases."]
     evidence = _Evidence(run, output)
@@ -98,7 +98,7 @@ class _Evidence:
             yield f"  {call.end / NS_PER_S:7.2f} s  {who}: {self._call(call)}"
         ends = map(self._end_of, keys)
         word = self.mention(case)
-        mention = f" The check's output mentions {quoted(word.encode())}." if word else ""
+        mention = f" The output mentions {quoted(word.encode())}." if word else ""
         yield f"    In the end, {' and '.join(ends)}.{mention}"
 
     def _call(self, call: Call) -> str:
