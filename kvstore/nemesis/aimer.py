@@ -83,8 +83,13 @@ class Aimer:
         faults: Collection[str] = (),
         spared: Collection[Step] = (),
         steps: Iterable[Step] = (),
+        examiner: str = "",
     ) -> None:
-        """Aim `faults` at every kind but not with the steps in `spared`, and also fire `steps`."""
+        """Aim `faults` at every kind but not with the steps in `spared`, and also fire `steps`.
+
+        The calls of `examiner` are part of the program only while faults are allowed.
+        """
+        self._examiner = examiner
         self.is_armed = False
         self.pending = sorted(step for step in steps if step.call)
         self.seen: defaultdict[CallKind, Seen] = defaultdict(Seen)
@@ -103,7 +108,7 @@ class Aimer:
         """The failures that a client library may still be retrying."""
 
     def refuses(self, attempt: Attempt, *, is_taken: bool) -> Rule | None:
-        if (narrow := _narrow_kind(attempt)) is None:
+        if (narrow := self._kind_of(attempt)) is None:
             return None
         if self.is_armed and not is_taken and (shot := self._goes_on(attempt)):
             shot.fault.effect += 1
@@ -116,12 +121,15 @@ class Aimer:
         return rule
 
     def loses(self, attempt: Attempt, *, wrote: bool) -> Rule | None:
-        if (narrow := _narrow_kind(attempt)) is None:
+        if (narrow := self._kind_of(attempt)) is None:
             return None
         rule = self._aim(LOSE_ANSWER, attempt, narrow, may_hit=True) if wrote else None
         if rule is None:
             self._count(narrow)
         return rule
+
+    def _kind_of(self, attempt: Attempt) -> CallKind | None:
+        return _narrow_kind(attempt) if self.is_armed or attempt.caller != self._examiner else None
 
     def _count(self, narrow: CallKind) -> None:
         self._successes[narrow] += 1
@@ -130,7 +138,9 @@ class Aimer:
     def _aim(self, name: str, attempt: Attempt, narrow: CallKind, *, may_hit: bool) -> Rule | None:
         kind = self._kinds.of(narrow)
         seen = self.seen[kind]
-        step = seen.last[name] = Step(self._successes[narrow] + 1, name, narrow.digest)
+        step = Step(self._successes[narrow] + 1, name, narrow.digest)
+        if self.is_armed or name not in seen.last:
+            seen.last[name] = step
         seen.first.setdefault(name, step)
         seen.was_armed |= self.is_armed
         if not (self.is_armed and may_hit):

@@ -22,7 +22,7 @@ from kvstore.nemesis.progress import Progress
 from kvstore.nemesis.real_scene import Anomaly
 from kvstore.nemesis.run_log import RunLog
 from kvstore.nemesis.sampling import sample_forever
-from kvstore.testing.chaos import habits, ports, schedule, set_up, store_events, untested
+from kvstore.testing.chaos import habits, ports, schedule, set_up, store_events
 from kvstore.testing.chaos.aiming import Aiming
 from kvstore.testing.chaos.copies import MAX_NOT_FOUND, Copy
 from kvstore.testing.chaos.incidents import Incidents
@@ -34,6 +34,7 @@ from kvstore.testing.chaos.processes import Processes
 from kvstore.testing.chaos.readiness import Readiness
 from kvstore.testing.chaos.restarts import Restarts
 from kvstore.testing.chaos.target import Target
+from kvstore.testing.checks import giving_up
 from kvstore.text.words import printable
 
 RESTART_S: Final = 0.3
@@ -275,9 +276,8 @@ class Run:
         if code <= 0 or plan.kubernetes or self.has_failed():
             return False
         calls = self.calls_of(copy.name, copy.exits[-2].time if copy.exits[1:] else 0)
-        is_hit = any(call.failed and call.hits for call in calls)
         is_starting = plan.is_service and not self._ready_at
-        if not is_hit or (untested.has_worked(calls) and not is_starting):
+        if not (giving_up.gives_up(calls) or (is_starting and giving_up.is_hit(calls))):
             return False
         self.restarts.excuse(copy, ", and so gave up at its start", noted=False)
         if not (plan.loop or copy.exits[1:] or self.nemesis.injected):

@@ -25,9 +25,9 @@ from kvstore.testing.checks.verdict import FAULT_FREE_S, Verdict
 from kvstore.testing.report.coverage import Coverage, Result
 from kvstore.text.words import count
 
-FURTHER_S: Final = 90.0
-FURTHER_RUNS: Final = 7
-"""Further runs get `FURTHER_S`, or the time of this many runs if that is more."""
+SERIES_S: Final = 120.0
+SERIES_RUNS: Final = 9
+"""A series gets `SERIES_S`, or the time of this many of its shortest runs if that is more."""
 MAX_RUNS: Final = 40
 """The limit on all runs, for a program that shows new kinds of calls in each."""
 _SERVICE_RUN_S: Final = 2 * FAULT_FREE_S
@@ -72,10 +72,12 @@ class _Series:
         """The faults with lasting damage that have not been judged."""
 
     def test(self) -> Judged:
+        began = time.monotonic()
         first = self._first()
         if first.verdict.validity is not Validity.VALID:
             return first
-        began = time.monotonic()
+        if self._plan.has_seconds:  # the further runs get as much again
+            began = time.monotonic()
         while steps := self._next(time.monotonic() - began):
             self._tried.add(steps)
             further = self._run(replace(self._plan, steps=steps, is_further=True))
@@ -130,7 +132,7 @@ class _Series:
     def _next(self, spent_s: float) -> Steps:
         """Return the steps of the next run, or () if the series is over."""
         plan = self._plan
-        budget_s = max(FURTHER_S, FURTHER_RUNS * self._shortest_s)
+        budget_s = max(SERIES_S, SERIES_RUNS * self._shortest_s)
         has_time = spent_s + self._shortest_s <= (plan.seconds if plan.has_seconds else budget_s)
         candidates = list[Steps]()
         if has_time or not plan.has_seconds:

@@ -1,14 +1,15 @@
 """Finds a program that had no work, or could do none. Faults have then tested nothing."""
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 
 from kvstore.client import prefix_end
 from kvstore.cluster.faults.calls import SCRATCH_KEY
-from kvstore.cluster.recording.calls import OK, OPEN, READS, VERBS, Action, Call, Span
+from kvstore.cluster.recording.calls import OPEN, READS, Action, Call, Span
 from kvstore.cluster.recording.run import Recording, Role
 from kvstore.testing.chaos.plan import LOAD
 from kvstore.testing.checks.absence import PROBES
+from kvstore.testing.checks.giving_up import NO_WORK, has_succeeded
 from kvstore.testing.checks.run import Run
 from kvstore.testing.checks.spans import NEVER, Use, Uses
 from kvstore.testing.checks.verdict import Verdict
@@ -17,8 +18,8 @@ from kvstore.text.words import count, keys_words, printable, quoted
 
 def no_call_succeeded(recording: Recording) -> str:
     """Return a clause if all of the program's calls failed, apart from health checks and logins."""
-    calls = [call for call in _calls(recording) if call.method not in (*PROBES, "Authenticate")]
-    worked = {call.method for call in calls if _has_succeeded(call)}
+    calls = [call for call in _calls(recording) if call.method not in NO_WORK]
+    worked = {call.method for call in calls if has_succeeded(call)}
     failed = [call for call in calls if call.method not in worked and call.code != OPEN]
     # Plain HTTP requests such as /version, whose method is their path, do not count as work.
     if not failed or any(not method.startswith("/") for method in worked) or recording.whole_from:
@@ -28,12 +29,6 @@ def no_call_succeeded(recording: Recording) -> str:
     ).most_common(1)
     failure = f"{printable(method, 80)} failed {count(times, 'time')} with {printable(error, 200)}"
     return f"none of its calls succeeded: {failure}"
-
-
-def has_worked(calls: Sequence[Call]) -> bool:
-    """Return whether a call has succeeded, apart from health checks and logins."""
-    work = (c for c in calls if c.method not in (*PROBES, "Authenticate") and c.method[:1] != "/")
-    return any(map(_has_succeeded, work))
 
 
 def load_missed(run: Run) -> str:
@@ -68,7 +63,7 @@ def service_idle(verdict: Verdict) -> str:
             return any(each.ttl and each.time > healing for each in call.renewals)
         if call.watches:
             return any(watch.first and watch.end > healing for watch in call.watches)
-        return call.method not in PROBES and call.end > healing and _has_succeeded(call)
+        return call.method not in PROBES and call.end > healing and has_succeeded(call)
 
     if not any(map(is_at_work, _calls(recording))):
         return (
@@ -83,13 +78,6 @@ def service_idle(verdict: Verdict) -> str:
 def _calls(recording: Recording) -> list[Call]:
     copies = (each for each in recording.processes if each.role in (Role.PROGRAM, Role.SHARED))
     return [call for copy in copies for call in copy.calls]
-
-
-def _has_succeeded(call: Call) -> bool:
-    if call.watches:
-        return any(watch.first for watch in call.watches)
-    # A 404 from kube-apiserver is a valid result, but from etcd it means an unknown path.
-    return call.code == OK or bool(call.heard) or (call.method in VERBS and call.answered)
 
 
 def _inputs(call: Call) -> Iterator[Span]:

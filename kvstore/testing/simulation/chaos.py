@@ -7,7 +7,7 @@ times. If one restarts a process, the following even step targets that process's
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from random import Random
 from typing import Final, NamedTuple
@@ -16,10 +16,11 @@ import grpc
 
 from kvstore.cluster.faults.injection import FaultMissed, Injection
 from kvstore.cluster.processes.launch import NotInTime, never
+from kvstore.nemesis.aimer import Aimer
 from kvstore.nemesis.catalogue import SIMULATED, defaults, known
 from kvstore.nemesis.kind import Kind, Mix
 from kvstore.nemesis.scene import Exact, Scene, Wait
-from kvstore.nemesis.steps import Step, timed
+from kvstore.nemesis.steps import AIMED, Step, timed
 from kvstore.system.clock import monotonic
 from kvstore.testing.simulation import freezes
 from kvstore.testing.simulation.event_loop import running
@@ -55,16 +56,25 @@ class Chaos:
     Attributes:
         begun: the steps that have begun.
         named: the kinds that the test has asked for by name.
+        aimable: the faults in use that can be aimed at calls.
         seconds: the total duration passed to `run`.
         healed: when the last call of `run` ended.
     """
 
     def __init__(
-        self, world: World, cluster: SimulatedCluster, seed: int, only: Iterable[Step] | None
+        self,
+        world: World,
+        cluster: SimulatedCluster,
+        seed: int,
+        only: Iterable[Step] | None,
+        aimer: Aimer | None,
     ) -> None:
         self.begun: list[Step] = []
         self.named: set[str] = set()
+        self.aimable: set[str] = set()
         self.seconds = 0.0
+        self._aimer = aimer
+        self._periods = 0
         self.healed = 0
         self._world = world
         self._cluster = cluster
@@ -89,6 +99,7 @@ class Chaos:
         self.named.update(names if named else ())
         if not names:
             raise ValueError("chaos: every kind of fault is left out")
+        self.aimable.update(name for name in names if name in AIMED)
         self.seconds += seconds
         test = running()
         ends = []
@@ -105,10 +116,25 @@ class Chaos:
             loop = self._world.new_loop("chaos", may_block=True, pid=number)
             loop.call_later(start_s, self._begin, number, period, done)
             start_s += self._gaps.expovariate(1 / GAP_S)
-        await asyncio.sleep(seconds)
+        with self._aiming():
+            await asyncio.sleep(seconds)
         await asyncio.gather(*ends)
         self._cluster.wait_ready()
         self.healed = self._world.now_ns
+
+    @contextlib.contextmanager
+    def _aiming(self) -> Iterator[None]:
+        """Allow aimed faults while any call of `run` lasts."""
+        self._count_period(1)
+        try:
+            yield
+        finally:
+            self._count_period(-1)
+
+    def _count_period(self, change: int) -> None:
+        self._periods += change
+        if self._aimer:
+            self._aimer.is_armed = self._periods > 0
 
     def unfelt(self) -> frozenset[str]:
         """Return the requested fault kinds for which the program has had no suitable activity."""

@@ -25,6 +25,7 @@ RETRY_S: Final = 0.1
 _MAX_TIMEOUT_S: Final = 1e4
 _PREFIX_BYTES: Final = 5
 _GRPC: Final = (b"content-type", b"application/grpc")
+_TIMEOUT: Final = b"grpc-timeout"
 _OK_HEAD: Final = Head([(b":status", b"200"), _GRPC])
 _OK_END: Final = End([(b"grpc-status", b"0")])
 _SOCKET_CLOSED: Final = Status(Code.UNAVAILABLE, "Stream removed (Socket closed)")
@@ -103,6 +104,8 @@ class Link:
         """Begin a call. `wait` is gRPC's wait_for_ready: retry while the port is closed."""
         member_side = _MemberSide(self, path, min(timeout_s or 0.0, _MAX_TIMEOUT_S))
         fields = [(key.encode(), value.encode()) for key, value in tuple(metadata)]
+        if timeout_s:
+            fields.append((_TIMEOUT, b"%dm" % (1000 * min(timeout_s, _MAX_TIMEOUT_S))))
         head = Head([(b":method", b"POST"), (b":path", path.encode()), _GRPC, *fields])
         return Sender(self, head, member_side, wait, on_response, on_end)
 
@@ -227,7 +230,7 @@ class _MemberSide(Stream):
             return
         if self._exchange is None:
             link = self._link
-            fields = self.request.fields[3:]
+            fields = [each for each in self.request.fields[3:] if each[0] != _TIMEOUT]
             self._exchange = Exchange(
                 link.loop.world,
                 link.node,

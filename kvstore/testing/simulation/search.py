@@ -17,6 +17,7 @@ from kvstore.system.clock import monotonic
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import PATIENCE_S
 from kvstore.testing.simulation import explain, failure, settings, workers
+from kvstore.testing.simulation.aimed_runs import AimedRuns
 from kvstore.testing.simulation.escapes import refuse_real_times
 from kvstore.testing.simulation.event_loop import SimulationError, current
 from kvstore.testing.simulation.progress import Progress
@@ -160,6 +161,7 @@ class _Search:
         self._began = monotonic()
         self._progress = Progress(self._settings)
         self._failed: Result | None = None
+        self._aimed: AimedRuns | None = None
 
     def run(self, seeds: int | list[int]) -> None:
         """Replay the failure cached by the last pytest run, if any, and then try the seeds."""
@@ -185,7 +187,8 @@ class _Search:
             text += f" The checks cannot judge a loss in {count(len(tally.in_doubt), 'seed')}."
         if failed := self._failed:
             text += f" Seed {failed.seed} failed with {printable(failed.error, 200)}."
-            text += f" To replay it, set {explain.REPLAY}={failed.seed}."
+            plan = failed.outcome.plan if failed.outcome else Plan(failed.seed)
+            text += f" To replay it, set {explain.REPLAY}={plan if plan.steps else plan.seed}."
         return text
 
     def _try_saved(self) -> list[str]:
@@ -216,6 +219,8 @@ class _Search:
                 if result.error:
                     return result
                 tally.add(result)
+                if isinstance(seeds, int) and (failed := self._aim(result)):
+                    return Result.of(failed)
                 untouched = untouched + 1 if result.untouched else 0
                 limit = MAX_UNTOUCHED if isinstance(seeds, int) else 1
                 if tally.faults_asked and untouched >= limit:
@@ -229,6 +234,14 @@ class _Search:
                 of_target = f"/{target:,}" if target < math.inf else ""
                 self._progress.show(f"{tally.passed:,}{of_target} seeds passed")
         return None
+
+    def _aim(self, passed: Result) -> Outcome | None:
+        """Aim faults at each kind of call, with the first seed whose chaos has such faults."""
+        if self._aimed or not passed.aimable:
+            return None
+        self._progress.show(f"aiming faults at the calls of seed {passed.seed}")
+        self._aimed = AimedRuns(self._test, passed.seed, passed.aimable)
+        return self._aimed.first_failure()
 
     def _outcome(self, result: Result) -> Outcome:
         return result.outcome or self._test.run(Plan(result.seed))
@@ -266,10 +279,13 @@ class _Search:
             checks = sorted({name for each in results if each.doubt for name in each.doubt.checks})
             outcome = self._outcome(results[0])
             raise InDoubt(explain.doubt(outcome, self._name, checks, len(results)))
+        if self._aimed and (aimed := self._aimed.in_doubt) and (doubt := aimed.verdict.doubt):
+            raise InDoubt(explain.doubt(aimed, self._name, doubt.checks, 1))
 
     def _print_summary(self, heading: list[str]) -> None:
         tally = self._tally
         lines = [*heading, *self._tally.lines()]
+        lines += [printable(self._aimed.summary())] if self._aimed else []
         for check, result in sorted(tally.examples.items(), key=lambda e: e[1].found[e[0]]):
             result.outcome = self._outcome(result)
             lines += explain.finding(result.outcome, self._name, check, tally.found[check])

@@ -2,7 +2,7 @@
 
 from bisect import bisect_left
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
@@ -143,6 +143,7 @@ class Result:
     doubt: Doubt | None = None
     reached: dict[str, bool] = field(default_factory=dict)
     unfelt: frozenset[str] = frozenset()
+    aimable: Collection[str] = ()
     outcome: Outcome | None = None
 
     @classmethod
@@ -165,6 +166,7 @@ class Result:
             doubt=verdict.doubt,
             reached=outcome.reached,
             unfelt=outcome.unfelt,
+            aimable=outcome.aimable,
             outcome=outcome,
         )
 

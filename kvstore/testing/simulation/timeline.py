@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Final
 
+from kvstore.cluster.recording.causes import Causes
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.report import unanswered_writes
 from kvstore.testing.report.program_log import Entry, Kind, Log
@@ -38,8 +39,9 @@ def lines(outcome: Outcome) -> Iterator[str]:
     text: list[str] = []
     for shown, run in runs:
         if shown:
-            entries = (row.entry for row in run)
-            text += (f"{e.time / NS_PER_S:8.3f} s  {e.who:{width}}  {words(e)}" for e in entries)
+            for row in run:
+                start = f"{row.entry.time / NS_PER_S:8.3f} s  {row.entry.who:{width}}"
+                text.append(f"{start}  {_mark(row, outcome.verdict.run.causes)}{words(row.entry)}")
         elif text and len(run) <= _MAX_INLINE_GAP and {*map(_noun, run)} == {Kind.CALL.value}:
             text[-1] += f"  ⋮ {_gap(run)}"
         else:
@@ -53,6 +55,16 @@ def words(entry: Entry) -> str:
     """Return a row without its time and process."""
     # Do not truncate an unanswered write, because its outcome is at the end of the row.
     return printable(entry.words, None if entry.write else MAX_COLUMNS)
+
+
+def _mark(row: Row, causes: Causes) -> str:
+    """Name the fault that has hit a row's call. It comes first, since a long row is cut."""
+    call = row.call
+    if call is None or row.is_extra or row.entry.kind not in (Kind.HIT, Kind.FAILED):
+        return ""
+    cause = None if call.rejected else causes.of_call(call, call.end)
+    name = call.fault or (cause.name if cause else "")
+    return f"[{name}] " if name else ""
 
 
 def _gap(omitted: Sequence[Row]) -> str:

@@ -17,11 +17,13 @@ from unittest import mock
 from kvstore.cluster.credentials.security import ROOT, User
 from kvstore.cluster.processes.environment import child_environment
 from kvstore.cluster.processes.launch import START_S
+from kvstore.cluster.recording.call_kinds import CallKinds
 from kvstore.cluster.recording.calls import Span
-from kvstore.cluster.recording.records import NS_PER_S, Validity
+from kvstore.cluster.recording.records import NS_PER_S, Fault, Validity
 from kvstore.cluster.recording.run import Exit, Recording
 from kvstore.cluster.recording.run import Process as RecordedProcess
 from kvstore.nemesis import steps
+from kvstore.nemesis.aimer import Aimer, Shot
 from kvstore.nemesis.catalogue import SIMULATED, known
 from kvstore.nemesis.steps import Step
 from kvstore.testing.checks import after_healing
@@ -86,7 +88,8 @@ class Outcome:
 
     Attributes:
         steps: the steps of chaos that began.
-        unfelt: see `Chaos.unfelt`.
+        unfelt, aimable: see `Chaos`.
+        aimer: what the run has shown of the kinds of calls, if it was asked to.
         reached, broken: see `Invariants`.
         faults_asked: see `SimulatedCluster`.
     """
@@ -101,6 +104,8 @@ class Outcome:
     reached: dict[str, bool]
     broken: tuple[str, int, list[Span]] | None
     faults_asked: bool
+    aimable: Collection[str] = ()
+    aimer: Aimer | None = None
 
     @property
     def drawn(self) -> Plan:
@@ -134,9 +139,12 @@ class Test:
     watchdog: Watchdog
     caplog: Any = None
 
-    def run(self, plan: Plan, *, echo: bool = False) -> Outcome:
-        """Run the test once, and again without faults if the checks need a control run."""
-        outcome = self._in_new_world(plan, _Trial.run, echo=echo)
+    def run(self, plan: Plan, *, echo: bool = False, kinds: CallKinds | None = None) -> Outcome:
+        """Run the test once, and again without faults if the checks need a control run.
+
+        With `kinds`, the outcome has the kinds of the calls.
+        """
+        outcome = self._in_new_world(plan, _Trial.run, echo=echo, kinds=kinds)
         if not (verdict := outcome.verdict).needs_control:
             return outcome
         run_control = partial(_Trial.run_control, duration_ns=verdict.control_ns)
@@ -161,12 +169,19 @@ class Test:
             needs_fault=needs_fault,
         )
 
-    def _in_new_world[T](self, plan: Plan, run: Callable[[_Trial], T], *, echo: bool = False) -> T:
+    def _in_new_world[T](
+        self,
+        plan: Plan,
+        run: Callable[[_Trial], T],
+        *,
+        echo: bool = False,
+        kinds: CallKinds | None = None,
+    ) -> T:
         seed = plan.seed + (plan.variant << 64)
         with self._variables(), self.sandbox.seeded(seed), output.recorded(self.caplog, echo=echo):
             world = self.watchdog.world = World(seed)
             try:
-                return run(_Trial(self, world, plan))
+                return run(_Trial(self, world, plan, kinds))
             finally:
                 with _warnings_suppressed():
                     world.close()
@@ -184,19 +199,34 @@ class Test:
 
 
 class _Trial:
-    def __init__(self, test: Test, world: World, plan: Plan) -> None:
+    def __init__(self, test: Test, world: World, plan: Plan, kinds: CallKinds | None) -> None:
         world.start()
         self._test = test
         self._world = world
         self._plan = plan
         self._cluster = SimulatedCluster(world, test.users)
-        self._chaos = Chaos(world, self._cluster, plan.seed, plan.steps)
+        self._shots: list[Fault] = []
+        self._aimer = None
+        if kinds or any(step.call for step in plan.steps or ()):
+            self._aimer = Aimer(
+                kinds or CallKinds(),
+                world.recorder.now,
+                self._on_shot,
+                steps=plan.steps or (),
+                examiner="test",
+            )
+            world.proxy.consult(self._aimer)
+        self._chaos = Chaos(world, self._cluster, plan.seed, plan.steps, self._aimer)
         self._passed = False
         self._max_fault_free_s = after_healing.longest_wait_s(test.patience_s)
         self._returned: list[Exit] = []
         """The test's exit as the checks see it. Its process stays for the fault-free period."""
         self._healed_at: int | None = None
         self._judged: tuple[Recording, Verdict] | None = None
+
+    def _on_shot(self, shot: Shot) -> None:
+        self._chaos.begun.append(shot.step)
+        self._shots.append(shot.fault)
 
     def run(self) -> Outcome:
         world = self._world
@@ -238,7 +268,7 @@ class _Trial:
         invariants = world.invariants
         ended = (self._plan, error, digest, chaos.begun, chaos.unfelt())
         judged = (recording, verdict, invariants.reached, invariants.broken)
-        return Outcome(*ended, *judged, self._cluster.faults_asked)
+        return Outcome(*ended, *judged, self._cluster.faults_asked, chaos.aimable, self._aimer)
 
     def run_control(self, duration_ns: int) -> Recording | None:
         """Run the test without faults for a fixed time. Return None if a process fails."""
@@ -310,7 +340,7 @@ class _Trial:
         recording = world.recorder.recording(
             world.recorder.calls(),
             map(self._recorded, world.processes.values()),
-            self._cluster.records(),
+            sorted([*self._cluster.records(), *self._shots], key=lambda fault: fault.start),
             lambda name: SIMULATED[name].reach,
             world.members.samples,
             self._healed_at,
