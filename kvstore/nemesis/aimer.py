@@ -57,9 +57,13 @@ class Seen:
 
     Attributes:
         first, last: for each fault that can hit the kind, the steps that aim at those calls.
+        earlier_shots: how many shots had come before its first call.
+        is_write: its requests can write.
         was_armed: one of its calls came while faults were allowed.
     """
 
+    earlier_shots: int
+    is_write: bool
     first: dict[str, Step] = field(default_factory=dict)
     last: dict[str, Step] = field(default_factory=dict)
     successes: int = 0
@@ -92,7 +96,7 @@ class Aimer:
         self._examiner = examiner
         self.is_armed = False
         self.pending = sorted(step for step in steps if step.call)
-        self.seen: defaultdict[CallKind, Seen] = defaultdict(Seen)
+        self.seen: dict[CallKind, Seen] = {}
         self.shots: list[Shot] = []
         self._kinds = kinds
         self._now = now
@@ -124,7 +128,7 @@ class Aimer:
         if (narrow := self._kind_of(attempt)) is None:
             return None
         rule = self._aim(LOSE_ANSWER, attempt, narrow, may_hit=True) if wrote else None
-        if rule is None:
+        if rule is None and self._kinds.of(narrow) in self.seen:  # an examiner's may be missing
             self._count(narrow)
         return rule
 
@@ -137,7 +141,8 @@ class Aimer:
 
     def _aim(self, name: str, attempt: Attempt, narrow: CallKind, *, may_hit: bool) -> Rule | None:
         kind = self._kinds.of(narrow)
-        seen = self.seen[kind]
+        if (seen := self.seen.get(kind)) is None:
+            seen = self.seen[kind] = Seen(len(self.shots), _is_write(attempt))
         step = Step(self._successes[narrow] + 1, name, narrow.digest)
         if self.is_armed or name not in seen.last:
             seen.last[name] = step
@@ -151,7 +156,7 @@ class Aimer:
         earlier = self._earlier[kind, name]
         # Let a call succeed in between, or one piece of work could use up all its retries.
         has_recovered = not earlier or earlier[-1].successes < seen.successes
-        is_owed = len(earlier) < (WRITE_SHOTS if _is_write(attempt) else 1)
+        is_owed = len(earlier) < (WRITE_SHOTS if seen.is_write else 1)
         if name in self._faults and is_owed and has_recovered and step not in self._spared:
             return self._fire(step, kind, attempt)
         return None

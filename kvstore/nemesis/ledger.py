@@ -12,7 +12,7 @@ from typing import Final
 from kvstore.cluster.recording.call_kinds import CallKind, CallKinds
 from kvstore.cluster.recording.records import Fault
 from kvstore.nemesis.aimer import WRITE_SHOTS, Aimer
-from kvstore.nemesis.steps import AIMED, FAIL, Step
+from kvstore.nemesis.steps import AIMED, FAIL, LOSE_ANSWER, Step
 from kvstore.text.words import count
 
 MAX_NAMED: Final = 10
@@ -27,7 +27,7 @@ class Cell:
     Attributes:
         step: aims at a call of the kind; after a hit, at the first that was left in doubt.
         last: aims at the last call of the kind.
-        context: the steps of the run that first showed the kind, which may be part of a recovery.
+        context: the steps after which a further run first showed the kind, as part of a recovery.
         calls: the most calls of the kind in one run.
     """
 
@@ -57,8 +57,13 @@ class Ledger:
     def add(self, aimer: Aimer, faults: Sequence[Fault], context: Steps = ()) -> None:
         """Enter a run that has not failed. `faults` are all its faults, and `context` its steps."""
         for kind, seen in aimer.seen.items():
-            for name in (each for each in self.faults if each in seen.first):
-                new = Cell(kind, seen.first[name], seen.last[name], context)
+            first = dict(seen.first)
+            if seen.is_write and not seen.successes and FAIL in first:  # it never got to write
+                first.setdefault(LOSE_ANSWER, first[FAIL]._replace(name=LOSE_ANSWER))
+            earlier = {shot.step for shot in aimer.shots[: seen.earlier_shots]}
+            causes = tuple(step for step in context if step in earlier or not step.call)
+            for name in (each for each in self.faults if each in first):
+                new = Cell(kind, first[name], seen.last.get(name, first[name]), causes)
                 cell = self.cells.setdefault((kind, name), new)
                 cell.calls = max(cell.calls, seen.successes)
                 cell.was_armed |= seen.was_armed

@@ -66,7 +66,7 @@ def test_after_a_signal_the_cleanup_waits_for_the_results():
         ("starting the cluster", []),
         ("setting up", ["--setup=sleep 600", "--timeout=600"]),
         ("waiting for the program to exit", ["--compare"]),
-        ("checking", ["--steps=pause@1", "--check=false", "--timeout=600"]),
+        ("checking", ["--steps=pause@1", "--service", "--check=false"]),
         ("control run without faults", ["--steps=pause@1", "--seconds=1", "--timeout=8"]),
     ],
 )

@@ -47,7 +47,14 @@ def test_a_leader_that_exits_after_losing_its_lease_is_started_again(tmp_path):
     check = shlex.join([require(KUBECTL), "get", "crd/widgets.example.test", "node/node-2"])
     get = shlex.join([sys.executable, "-m", "kvstore", "get", "a"])
     check += f" && {get} && unset ETCDCTL_CACERT ETCDCTL_CERT ETCDCTL_KEY && {get}"
-    options = (steps, f"--apply={WIDGETS}", "--nodes=2", f"--check={check}", "--timeout=90")
+    options = (
+        steps,
+        f"--apply={WIDGETS}",
+        "--nodes=2",
+        "--service",
+        f"--check={check}",
+        "--timeout=90",
+    )
     code, output = run(tmp_path, *options, "--", *PROGRAM, "leader")
     assert code == 0, output
     assert "canceled the watch" not in output

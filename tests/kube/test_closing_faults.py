@@ -33,7 +33,7 @@ for _ in range(1000):
 
 
 def test_the_closing_faults_wait_for_a_controller_that_backs_off_before_it_lists(tmp_path):
-    options = ("--kubernetes", "--size=1", "--seed=1", "--check=true", "--seconds=3")
+    options = ("--kubernetes", "--size=1", "--seed=1", "--service", "--check=true", "--seconds=3")
     options += ("--faults=compact-watch,lose-answer,fail", "--fault-seconds=0.3")
     variables = ENVIRONMENT | without_controllers(tmp_path / "assets")
     code, output = chaos(

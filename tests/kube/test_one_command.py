@@ -176,7 +176,7 @@ def test_the_twin_passes_lost_answers_and_a_restart_of_the_apiserver(tmp_path):
     faults = ("--faults=lose-answer,restart-apiserver", "--fault-seconds=5")
     faults += ("--steps=lose-answer@1,restart-apiserver@2",)
     check = shlex.join([sys.executable, str(EXAMPLES / "controller_fixed.py"), "3"])
-    code, output = controller(tmp_path, "fixed", *faults, f"--check={check}", 600)
+    code, output = controller(tmp_path, "fixed", *faults, "--service", f"--check={check}", 600)
     assert code == 0, output
     assert "under 2 faults of 2 kinds" in output, output
     assert "The check failed" not in output

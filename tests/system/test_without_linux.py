@@ -85,7 +85,15 @@ def test_chaos_pauses_and_stops_a_program(tmp_path: Path) -> None:
     options = ("--size=1", "--faults=lose-answer,pause-copy", "--fault-seconds=0.5")
     options += ("--steps=lose-answer@1,pause-copy@2",)
     service = ("sh", "-c", 'while :; do "$0" -m kvstore put a 1; done', sys.executable)
-    arguments = (*options, "--seed=1", "--check=true", f"--out={tmp_path}", "--", *service)
+    arguments = (
+        *options,
+        "--seed=1",
+        "--service",
+        "--check=true",
+        f"--out={tmp_path}",
+        "--",
+        *service,
+    )
     printed = run("-m", "kvstore", "chaos", *arguments, codes=(0, 3))
     assert "pause-copy program" in printed
     assert "the program passed" in printed

@@ -26,7 +26,7 @@ for _ in range(ROUNDS):
 def test_a_value_that_is_written_after_a_pause_is_not_taken_for_random(tmp_path):
     variables = ENVIRONMENT | without_controllers(tmp_path / "assets") | {"PYTHONPATH": str(ROOT)}
     options = ("--kubernetes", "--compare", "--size=1", "--seed=1", "--timeout=120")
-    options += ("--load=true", "--faults=delay", "--seconds=12")
+    options += ("--service", "--load=true", "--faults=delay", "--seconds=12")
     program = (sys.executable, "-c", PROGRAM)
     code, output = chaos(tmp_path / "out", *options, "--", *program, env=variables)
     assert (code, "Compared " in output, ".data.sum" in output) == (0, True, False), output

@@ -52,7 +52,9 @@ def test_the_report_points_out_a_write_after_the_lease_and_hides_the_password(tm
 @pytest.mark.long
 def test_no_time_is_spent_on_faults_that_a_reader_cannot_feel(tmp_path):
     reader = ("--", "sh", "-c", "while :; do etcdctl get a; sleep 0.1; done")
-    code, output = chaos_here(tmp_path, *QUICK, "--seconds=12", "--check=etcdctl get a", *reader)
+    code, output = chaos_here(
+        tmp_path, *QUICK, "--seconds=12", "--service", "--check=etcdctl get a", *reader
+    )
     assert code == 0, output
     progress, _, verdict = output.partition("Valid: ")
     for name in ("expire-lease", "silence-watch", "lose-answer"):

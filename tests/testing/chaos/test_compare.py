@@ -106,7 +106,7 @@ def test_a_service_that_takes_its_last_step_late_is_not_blamed(tmp_path, monkeyp
     # The step comes after 7 s of quiet. The first two references leave it out, as they end after 5.
     late = "echo >>runs; (sleep 7; [ $(wc -l <runs) -gt 2 ] && etcdctl put late 1) &"
     script = f"etcdctl put a 1; {late} while :; do etcdctl get a; sleep 0.1; done"
-    options = ("--load=true", "--steps=delay@1", "--fault-seconds=6", "--patience=12")
+    options = ("--service", "--load=true", "--steps=delay@1", "--fault-seconds=6", "--patience=12")
     monkeypatch.chdir(tmp_path)
     code, output = run(tmp_path / "out", *options, script=script)
     assert (code, "reference 4, without faults" in output) == (0, True), output

@@ -187,7 +187,7 @@ def test_a_failed_check_names_the_write_before_a_kill(tmp_path):
     """
     options = ["--seed=2", "--size=1", "--steps=kill-copy@2,kill-copy@6", "--timeout=8"]
     check = "--check=echo no; exit 1"
-    code, output = chaos_here(tmp_path, *options, check, "--", "python", "-c", program)
+    code, output = chaos_here(tmp_path, *options, "--service", check, "--", "python", "-c", program)
     assert code == 1, output
     assert re.search(r"- kill-copy program at [\d.]+ s: the program was killed at", output)
     assert re.search(r'program: Put "(done|results)/\d+" = "" on m0 → OK', output)

@@ -101,8 +101,8 @@ def test_a_script_that_the_system_refuses_is_named(tmp_path):
         ("--pause-seconds=2 --loop", "etcdctl get a; sleep 4", 3, "no fault touched it"),
         (ONE_LONG_PAUSE, "etcdctl --dial-timeout=60s get a", 0, "calls under 1 fault"),
         ("--pause-seconds=300", "etcdctl get a; kill -SEGV $$", 1, "killed by signal 11"),
-        ("--timeout=8", "etcdctl get a; trap '' TERM; sleep 600", 3, "even without faults"),
-        ("--timeout=8 --loop", "etcdctl get a; sleep 600", 1, "still ran 8 s after"),
+        ("--timeout=8", "etcdctl get a; trap '' TERM; sleep 600", 3, "If it is a service"),
+        ("--timeout=8 --loop", "etcdctl get a; sleep 600", 3, "still ran 8 s after"),
     ],
 )
 def test_each_end_is_explained_and_leaves_no_process(tmp_path, options, script, code, said):
@@ -132,7 +132,14 @@ def test_an_interrupted_run_leaves_no_process_not_even_a_paused_one(tmp_path, nu
 def test_a_check_judges_a_service_once_it_has_recovered(tmp_path):
     first_try = shlex.quote(str(tmp_path / "tried"))
     check = f"! mkdir {first_try} && etcdctl --endpoints={{endpoints}} get alive | grep 1"
-    words = [*SMALL, "--steps=fail@1,kill@2", "--faults=kill,fail", f"--check={check}", *SERVICE]
+    words = [
+        *SMALL,
+        "--steps=fail@1,kill@2",
+        "--faults=kill,fail",
+        "--service",
+        f"--check={check}",
+        *SERVICE,
+    ]
     code, output = chaos(tmp_path, *words, **marked(tmp_path))
     assert code == 0, output
     assert re.search(r"Valid: the program passed, with \d+ calls under \d faults?", output)
@@ -147,6 +154,7 @@ def test_a_check_that_keeps_failing_is_invalid(tmp_path):
         "--steps=pause@1",
         "--faults=pause",
         "--timeout=5",
+        "--service",
         "--check=echo wrong; exit 4",
     ]
     code, output = chaos_here(tmp_path, *words, *SERVICE)
@@ -171,6 +179,7 @@ def test_a_fault_that_was_asked_for_must_hit(tmp_path, faults, said):
         "--seconds=1",
         f"--faults={faults}",
         "--fault-seconds=2",
+        "--service",
         "--check=etcdctl get a",
     ]
     code, output = chaos_here(tmp_path, *words, *SERVICE)
@@ -185,6 +194,7 @@ def test_a_program_may_enable_authentication_itself(tmp_path, password, code):
         etcdctl auth enable && while :; do etcdctl --user=root:{password} put b 1; done"""
     check = f"--check=etcdctl --user=root:{password} put a 1"
     options = ["--size=1", "--steps=nospace@1", "--faults=nospace", "--pause-seconds=8", check]
+    options.append("--service")
     got, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert got == code, output
     assert ("give root the password 'root'" in output) == bool(code)
@@ -282,7 +292,13 @@ def test_the_whole_catalogue_hits_a_program_on_etcd(tmp_path):
     drawn = itertools.islice(schedule.steps(1, SHARED, 0.5, 1), 2 * len(SHARED))
     steps = ",".join(f"{each.name}@{each.number}" for each in drawn)
     options = [f"--binary={etcd}", "--user=app:secret", f"--faults={','.join(SHARED)}"]
-    options += ["--seed=1", f"--steps={steps}", "--fault-seconds=0.5", "--check=etcdctl get a"]
+    options += [
+        "--seed=1",
+        f"--steps={steps}",
+        "--fault-seconds=0.5",
+        "--service",
+        "--check=etcdctl get a",
+    ]
     code, output = chaos_here(tmp_path, *options, "--", sys.executable, "-c", program)
     assert code == 0, output
     assert f"of {len(SHARED)} kinds" in output

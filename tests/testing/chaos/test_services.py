@@ -40,7 +40,9 @@ def test_the_setup_seeds_data_and_writes_a_config_file_that_faults_then_apply_to
     setup = f"etcdctl put rate 5 && echo {{endpoints}} > {config}"
     script = f"""export ETCDCTL_ENDPOINTS=$(cat {config})
         etcdctl get rate | grep -q 5 || exit 1; while :; do etcdctl get a; sleep 0.1; done"""
-    code, output = run(tmp_path, script, "--setup", setup, "--steps=fail@1", "--check=true")
+    code, output = run(
+        tmp_path, script, "--setup", setup, "--steps=fail@1", "--service", "--check=true"
+    )
     assert code == 0, output
     _, processes = recorded(tmp_path)
     assert {call.method for call in processes["program"].calls} == {"Range"}
@@ -49,7 +51,7 @@ def test_the_setup_seeds_data_and_writes_a_config_file_that_faults_then_apply_to
 @pytest.mark.long
 def test_a_setup_with_its_own_variable_named_copy_runs_once_and_keeps_it(tmp_path):
     setup = f"copy=mine; echo ${{copy}} >> {shlex.quote(str(tmp_path / 'config'))}"
-    options = ["--copies=2", "--setup", setup, "--steps=fail@1", "--check=true"]
+    options = ["--copies=2", "--setup", setup, "--steps=fail@1", "--service", "--check=true"]
     code, output = run(tmp_path, WRITER, *options)
     assert code == 0, output
     assert (tmp_path / "config").read_text() == "mine\n"
@@ -60,7 +62,7 @@ def test_a_setup_with_the_number_of_a_copy_runs_for_each(tmp_path):
     config = shlex.quote(str(tmp_path / "config"))
     options = ["--copies=2", "--setup", f"echo {{endpoints}} > {config}{{copy}}", "--steps=fail@1"]
     script = f'[ "$(cat {config}{{copy}})" = {{endpoints}} ] || exit 1; {WRITER}'
-    code, output = run(tmp_path, script, *options, "--check=true")
+    code, output = run(tmp_path, script, *options, "--service", "--check=true")
     assert code == 0, output
 
 
@@ -84,7 +86,7 @@ def test_a_setup_or_a_probe_that_fails_gives_no_verdict_on_the_program(tmp_path,
 def test_no_fault_comes_before_the_probe_succeeds(tmp_path):
     script = f"etcdctl get a && sleep 3 && etcdctl put ready yes || exit 1; {WRITER}"
     probe = "--ready=etcdctl get ready | grep -q yes"
-    code, output = run(tmp_path, script, probe, "--steps=fail@1", "--check=true")
+    code, output = run(tmp_path, script, probe, "--steps=fail@1", "--service", "--check=true")
     assert code == 0, output
     recording, _ = recorded(tmp_path)
     assert recording.changes[0].time < recording.faults[0].start
@@ -95,7 +97,7 @@ def test_a_copy_that_is_never_ready_again_after_a_kill_does_not_pass(tmp_path):
     folder = shlex.quote(str(tmp_path))
     script = f"mkdir {folder}/first || touch {folder}/again; {WRITER}"
     probe = f"--ready=sleep 2; ! test -e {folder}/again"
-    options = [probe, "--timeout=8", "--steps=kill-copy@1", "--check=true"]
+    options = [probe, "--timeout=8", "--steps=kill-copy@1", "--service", "--check=true"]
     code, output = run(tmp_path, script, *options)
     assert (code, "--ready did not succeed within 8 s" in output) == (3, True), output
 
@@ -105,7 +107,9 @@ def test_no_fault_comes_while_a_start_makes_new_kinds_of_calls(tmp_path):
     start = (
         "for each in users roles pods nodes jobs tasks; do etcdctl put $each/a 1; sleep 0.2; done"
     )
-    code, output = run(tmp_path, f"{start}; {WRITER}", "--steps=fail@1", "--check=true")
+    code, output = run(
+        tmp_path, f"{start}; {WRITER}", "--steps=fail@1", "--service", "--check=true"
+    )
     assert code == 0, output
     recording, processes = recorded(tmp_path)
     before = [call for call in processes["program"].calls if call.start < recording.faults[0].start]
@@ -241,12 +245,14 @@ def test_a_service_may_exit_until_the_lease_of_its_last_life_has_ended(tmp_path)
         (
             "while etcdctl put a 1; do sleep 0.05; done; until etcdctl put b 1; do :; done",
             0,
-            "The program exited .* before the faults were over",
+            "Valid: ",
         ),
     ],
 )
 def test_only_a_job_that_has_got_over_its_faults_may_end_early(tmp_path, script, code, said):
-    ended, output = run(tmp_path, script, "--faults=nospace", "--seconds=15", "--check=true")
+    ended, output = run(
+        tmp_path, script, "--faults=nospace", "--seconds=15", "--service", "--check=true"
+    )
     assert ended == code, output
     assert re.search(said, output)
 

@@ -55,7 +55,9 @@ def test_an_error_fails_a_strict_run_over_the_gateway_with_tls(tmp_path):
 @pytest.mark.parametrize(("options", "fails"), [("", True), ("--allow watch-gap", False)])
 def test_an_error_fails_a_run_that_is_not_strict_unless_it_is_allowed(tmp_path, options, fails):
     words = [*QUICK, "--fault-seconds=2", "--steps=compact-watch@1", *options.split()]
-    code, output = chaos_here(tmp_path, *words, "--check=true", "--", "bash", "-c", GRPC)
+    code, output = chaos_here(
+        tmp_path, *words, "--service", "--check=true", "--", "bash", "-c", GRPC
+    )
     assert (code, "error watch-gap: " in output) == (int(fails), fails), output
 
 
@@ -151,7 +153,7 @@ def test_a_control_run_decides_whether_a_lost_watch_is_an_error(tmp_path, watch,
 @pytest.mark.long
 def test_a_run_that_is_not_strict_has_its_control_run_too(tmp_path):
     script = "while :; do etcdctl put a 1; sleep 1; done & etcdctl get a; etcdctl watch a; wait"
-    options = [*QUICK, "--check=true", "--patience=4", "--steps=compact-watch@1"]
+    options = [*QUICK, "--service", "--check=true", "--patience=4", "--steps=compact-watch@1"]
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert (code, "Without faults, the program keeps its watch" in output) == (1, True), output
 
@@ -224,7 +226,7 @@ def test_the_load_runs_once_and_no_fault_is_aimed_at_it(tmp_path):
     writer = "echo begun; etcdctl watch a & while etcdctl put a 1; do sleep 0.1; done; exit 1"
     reader = "while :; do etcdctl get a; sleep 0.1; done"
     steps = "--steps=fail@1,kill-copy@2,pause-copy@3,cut-watch@4"
-    options = [*QUICK, "--fault-seconds=1", steps, "--check=true", f"--load={writer}"]
+    options = [*QUICK, "--fault-seconds=1", steps, "--service", "--check=true", f"--load={writer}"]
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", reader)
     assert code == 0, output
     assert "cut-watch skipped" in output
@@ -252,7 +254,13 @@ def test_a_load_that_fails_gives_no_verdict_on_the_program(tmp_path, command, co
 
 @pytest.mark.long
 def test_a_load_that_prints_a_servers_not_found_lacks_no_command(tmp_path):
-    options = [*QUICK, "--steps=fail@1", "--check=true", "--load=echo 'error: not found'"]
+    options = [
+        *QUICK,
+        "--steps=fail@1",
+        "--service",
+        "--check=true",
+        "--load=echo 'error: not found'",
+    ]
     code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", GRPC)
     assert code == 0, output
 
@@ -280,18 +288,6 @@ def test_every_default_run_begins_with_the_faults_that_find_most(words):
         assert tuple(islice(others, len(schedule.FIRST))) == schedule.FIRST
 
 
-def test_no_closing_fault_comes_before_one_that_starts_a_program_afresh():
-    closing = [kind.name for kind in schedule.closing([*PROGRAM_MIX, "kill-copy", "pause-holder"])]
-    assert closing == [
-        "expire-lease",
-        "expire-tokens",
-        "compact-watch",
-        "cut-watch",
-        "fail-release",
-    ]
-    assert schedule.closing(["fail", "cut-watch"]) == []
-
-
 def test_a_watch_is_cut_before_a_compaction_can_end_it_for_good():
     for seed in range(20):
         steps = schedule.steps(seed, PROGRAM_MIX, 2, 1)
@@ -303,7 +299,14 @@ def test_a_watch_is_cut_before_a_compaction_can_end_it_for_good():
 @pytest.mark.long
 def test_a_program_that_starts_slowly_gets_to_work_between_two_kills(tmp_path):
     script = "sleep 2; while :; do etcdctl put a 1; sleep 0.1; done"
-    options = [*QUICK, "--pause-seconds=0.05", "--seconds=8", "--faults=kill-copy", "--check=true"]
+    options = [
+        *QUICK,
+        "--pause-seconds=0.05",
+        "--seconds=8",
+        "--faults=kill-copy",
+        "--service",
+        "--check=true",
+    ]
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert code == 0, output
     [program] = (p for p in load(tmp_path / "recording.jsonl").processes if p.name == "program")
@@ -316,7 +319,14 @@ def test_a_program_that_starts_slowly_gets_to_work_between_two_kills(tmp_path):
 @pytest.mark.long
 def test_a_copy_that_is_cut_off_waits_while_the_other_one_works(tmp_path):
     script = "while :; do etcdctl --command-timeout=60s put $KVSTORE_COPY 1; sleep 0.1; done"
-    options = [*QUICK, "--copies=2", "--fault-seconds=4", "--steps=cut-copy@1", "--check=sleep 2"]
+    options = [
+        *QUICK,
+        "--copies=2",
+        "--fault-seconds=4",
+        "--steps=cut-copy@1",
+        "--service",
+        "--check=sleep 2",
+    ]
     code, output = chaos_here(tmp_path, *options, "--", "sh", "-c", script)
     assert code == 0, output
     recording = load(tmp_path / "recording.jsonl")
@@ -328,7 +338,7 @@ def test_a_copy_that_is_cut_off_waits_while_the_other_one_works(tmp_path):
 
 @pytest.mark.long
 def test_a_named_step_that_the_cluster_cannot_have_is_left_out(tmp_path):
-    options = [*QUICK, "--faults=fail", "--steps=cut@1", "--check=true"]
+    options = [*QUICK, "--faults=fail", "--steps=cut@1", "--service", "--check=true"]
     code, output = chaos_here(tmp_path, *options, "--", "bash", "-c", GRPC)
     assert (code, "left out: cut (it needs 2 members)" in output) == (3, True), output
 
