@@ -145,6 +145,7 @@ def test_all_guarantees_hold_on_etcd_under_chaos(tmp_path):
         "--copies=3",
         "--restartable",
         "--allow=key-not-restored",
+        "--service",
         "--timeout=120",
         f"--seconds={os.environ.get('RECIPE_SECONDS', '15')}",
         f"--binary={etcd_binary('etcd')}",
