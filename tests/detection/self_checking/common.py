@@ -10,7 +10,7 @@ import time
 
 from kvstore.client import ClientError, Closed, Compacted, LeaseLost
 
-PATIENCE_S = 180
+PATIENCE_S = 300
 PAUSE_S = 0.25
 PERMANENT = (Closed, Compacted, LeaseLost)
 

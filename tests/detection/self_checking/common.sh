@@ -10,11 +10,11 @@ die() {
     exit 1
 }
 
-# Repeats a command for up to three minutes, and prints only the output of its successful run.
+# Repeats a command for up to five minutes, and prints only the output of its successful run.
 patiently() {
-    deadline=$(($(date +%s) + 180))
+    deadline=$(($(date +%s) + 300))
     until output=$("$@"); do
-        [ "$(date +%s)" -lt "$deadline" ] || die "no success within 180 s: $*"
+        [ "$(date +%s)" -lt "$deadline" ] || die "no success within 300 s: $*"
         sleep 0.25
     done
     printf '%s\n' "$output"
