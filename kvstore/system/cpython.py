@@ -1,6 +1,7 @@
-"""Changes objects of CPython that Python code cannot change. The simulation needs that."""
+"""Changes objects of CPython that Python code cannot change. The test tools need that."""
 
 import ctypes
+import functools
 import gc
 import platform
 import sysconfig
@@ -22,6 +23,15 @@ _IMMUTABLE: Final = 1 << 8
 _SETATTRO: Final = 69
 """Py_tp_setattro."""
 _NO_HANDLERS: Final = b""
+_TRAMPOLINE: Final = """
+def enclose({cells}):
+    def trampoline(*args, **kwargs):
+        if False: [{cells}]
+        target = "TARGET"
+        return target(*args, **kwargs)
+    return trampoline
+"""
+"""Source of a forwarding function. `if False` gives it the closure cells of the one it replaces."""
 
 
 class _Definition(ctypes.Structure):
@@ -76,6 +86,33 @@ def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
     finally:
         fields.definition, fields.self, fields.vectorcall = original
         _api("Py_DecRef", None, ctypes.py_object)(replacement)
+
+
+@functools.cache
+def _trampoline(cells: int) -> types.CodeType:
+    """Return code that calls a constant. `cells` must match the patched function's closure."""
+    source = _TRAMPOLINE.format(cells=", ".join(f"cell{number}" for number in range(cells)))
+    names: dict[str, Any] = {}
+    exec(compile(source, __file__, "exec"), names)
+    code: types.CodeType = names["enclose"](*range(cells)).__code__
+    return code
+
+
+@contextmanager
+def replaced_function(function: Any, wrap: Wrap) -> Iterator[None]:
+    """Swap a function's code. It may be a closure if a tool such as coverage has wrapped it."""
+    code = function.__code__
+    cells = function.__closure__
+    original = types.FunctionType(code, function.__globals__, None, function.__defaults__, cells)
+    original.__kwdefaults__ = function.__kwdefaults__
+    replacement = wrap(original)
+    template = _trampoline(len(code.co_freevars))
+    constants = tuple(replacement if each == "TARGET" else each for each in template.co_consts)
+    function.__code__ = template.replace(co_consts=constants)
+    try:
+        yield
+    finally:
+        function.__code__ = code
 
 
 @contextmanager

@@ -22,7 +22,6 @@ from __future__ import annotations
 import contextlib
 import os
 import subprocess
-import sys
 import tempfile
 from collections.abc import Callable, Generator, Iterator, Mapping
 from functools import partial
@@ -55,7 +54,6 @@ OPTIONS: Final = (
 _REPORTS: Final = pytest.StashKey[dict[str, Callable[[], str]]]()
 """The reports of a test's clusters, by fixture name."""
 _FAILED: Final = pytest.StashKey[bool]()
-_DEFAULT_CONFIG: Final = "KUBE_CONFIG_DEFAULT_LOCATION"
 _CLUSTERS: Final = pytest.StashKey[list["Cluster"]]()
 _USED: Final = pytest.StashKey[list["Cluster"]]()
 """Like `_CLUSTERS`, but a cluster stays while the test's other fixtures are torn down."""
@@ -116,9 +114,7 @@ def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Ite
 
 
 @pytest.fixture
-def control_plane(
-    request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[ControlPlane]:
+def control_plane(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[ControlPlane]:
     """A running `ControlPlane` with ``request_faults=True``, backed by a three-member cluster.
 
     During the test, the environment variable KUBECONFIG names the control plane's kubeconfig file.
@@ -135,12 +131,7 @@ def control_plane(
         ControlPlane(cluster, request_faults=True, **marker.kwargs) as plane,
     ):
         plane.start()
-        _set_variables(monkeypatch, plane.environment)
-        # Python's clients read the variable when they are imported. They would otherwise use the
-        # developer's own cluster.
-        for name, module in list(sys.modules.items()):
-            if name.startswith("kubernetes") and _DEFAULT_CONFIG in getattr(module, "__dict__", ()):
-                monkeypatch.setattr(module, _DEFAULT_CONFIG, str(plane.kubeconfig))
+        _lead_to(request, plane.environment)
         reports = request.node.stash[_REPORTS]
         reports["Kubernetes"] = plane.report
         yield plane
@@ -153,13 +144,19 @@ def _etcd_variables(request: pytest.FixtureRequest) -> None:
     """Act before the test's other fixtures, so that none reaches the developer's cluster."""
     # Another plugin or the project may have a fixture of the same name.
     definitions = getattr(getattr(request.node, "_fixtureinfo", None), "name2fixturedefs", {})
+    names = []
     for name in ("etcd", "etcd_cluster", "shared_etcd", "shared_etcd_cluster", "control_plane"):
         for fixture in definitions.get(name, ())[-1:]:
             if fixture.func.__module__ == __name__ or name in fixture.argnames:
                 if why := needs_posix(f"the fixture {name}"):
                     pytest.fail(why, pytrace=False)
-                return _export(request, None)
-    return None
+                names.append(name)
+    if names:
+        _export(request, None)
+    if "control_plane" in names:
+        from kvstore.testing.fixtures.variables import KUBECONFIG_TOO_EARLY
+
+        _lead_to(request, {"KUBECONFIG": KUBECONFIG_TOO_EARLY})
 
 
 @pytest.fixture(scope="session")
@@ -205,7 +202,7 @@ def _export(request: pytest.FixtureRequest, cluster: Cluster | None) -> None:
     if marker is not None and not marker.kwargs.get("environment", True):
         return
     variables = variables_of(clusters)
-    _set_variables(patch, variables)
+    _lead_to(request, variables)
     popen = subprocess.Popen
     if isinstance(popen, type):  # the test may have replaced it with a mock
         patch.setattr(popen, "__init__", yielding_to_flags(popen.__init__, variables))
@@ -219,7 +216,29 @@ def _refuse_strays(test: pytest.Item) -> None:
     test.addfinalizer(stack.close)
     used = test.stash.setdefault(_USED, [])
     stack.callback(test.stash.__delitem__, _USED)  # the test may be run again
-    stack.enter_context(refusing_strays(used))
+    stack.enter_context(refusing_strays(partial(_endpoints_of, used)))
+
+
+def _endpoints_of(clusters: list[Cluster]) -> list[str]:
+    return [endpoint for cluster in clusters for endpoint in cluster.endpoints]
+
+
+def _lead_to(request: pytest.FixtureRequest, variables: Mapping[str, str]) -> None:
+    """Set a cluster's variables for the test, and for the processes that work for it."""
+    from kvstore.testing.fixtures import children
+    from kvstore.testing.fixtures.variables import redirect_kubernetes_clients
+
+    patch: pytest.MonkeyPatch = request.getfixturevalue("monkeypatch")
+    _set_variables(patch, variables)
+    if "KUBECONFIG" in variables:
+        redirect_kubernetes_clients(variables["KUBECONFIG"], patch.setattr)
+    own_endpoints = partial(_endpoints_of, request.node.stash[_USED])
+    patch.setattr(children.STATE, "own_endpoints", own_endpoints)
+    # This lasts for the session, because later tests must get their workers back as they were.
+    if not children.STATE.is_leading:
+        stack = contextlib.ExitStack()
+        request.config.add_cleanup(stack.close)
+        children.lead_children(stack)
 
 
 def _set_variables(patch: pytest.MonkeyPatch, variables: Mapping[str, str]) -> None:
