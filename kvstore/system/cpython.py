@@ -3,6 +3,7 @@
 import ctypes
 import functools
 import gc
+import operator
 import platform
 import sysconfig
 import types
@@ -67,13 +68,28 @@ def _fields_of(builtin: Any) -> _Builtin:
     raise RuntimeError(f"simulate cannot replace {builtin!r} in this version of Python")
 
 
+def _stand_in(owner: object, replacement: Function) -> object:
+    """Return a `self` for a builtin that calls `replacement`, but is pickled like `owner`.
+
+    Python pickles a builtin by name if its `self` is a module, and else as an attribute of `self`.
+    """
+    methods = {
+        "__call__": staticmethod(replacement),
+        "__reduce__": lambda _: (operator.getitem, ([owner], 0)),
+    }
+    if isinstance(owner, types.ModuleType):
+        return type("module", (types.ModuleType,), methods)(owner.__name__)
+    return type(getattr(owner, "__name__", type(owner).__name__), (), methods)()
+
+
 @contextmanager
 def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
-    """Redirect a builtin to ``PyObject_Call(self, args, kwargs)``; `self` is the replacement."""
+    """Redirect a builtin to ``PyObject_Call(self, args, kwargs)``; `self` calls the replacement."""
     fields = _fields_of(builtin)
     pointer = ctypes.c_void_p
     new_function = _api("PyCFunction_NewEx", ctypes.py_object, pointer, pointer, pointer)
-    replacement = wrap(new_function(fields.definition, fields.self, fields.module))
+    copy = new_function(fields.definition, fields.self, fields.module)
+    replacement = _stand_in(builtin.__self__, wrap(copy))
     old = _Definition.from_address(fields.definition)
     call = ctypes.cast(ctypes.pythonapi.PyObject_Call, pointer)
     definition = _Definition(old.name, call, _VARARGS_AND_KEYWORDS, old.doc)

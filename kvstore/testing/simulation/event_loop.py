@@ -185,6 +185,7 @@ class ProgramLoop(SimEventLoop):
         self.may_block = may_block
         self.tasks: dict[asyncio.Task[Any], None] = {}
         self._handler: Any = None
+        self._task_factory: Any = None
         self._no_context = Context()
         self._stalled: list[SimHandle] | None = None
 
@@ -283,9 +284,14 @@ class ProgramLoop(SimEventLoop):
     def create_task[T](
         self, coro: Coroutine[Any, Any, T], *, name: str | None = None, **options: Any
     ) -> asyncio.Task[T]:
-        if options:
-            options = {key: value for key, value in options.items() if value is not None}
-        task = _Task(coro, loop=self, name=name or f"Task-{len(self.tasks)}", **options)
+        task: asyncio.Task[T]
+        if self._task_factory is None:
+            if options:
+                options = {key: value for key, value in options.items() if value is not None}
+            task = _Task(coro, loop=self, name=name or f"Task-{len(self.tasks)}", **options)
+        else:
+            task = self._task_factory(self, coro, **options | ({"name": name} if name else {}))
+            task._log_destroy_pending = False  # type: ignore[attr-defined]
         self.tasks[task] = None
         task.add_done_callback(self._on_done, context=self._no_context)
         return task
@@ -325,8 +331,25 @@ class ProgramLoop(SimEventLoop):
     def get_exception_handler(self) -> Any:
         return self._handler
 
-    def get_task_factory(self) -> None:
-        return None
+    def set_task_factory(self, factory: Any) -> None:
+        if factory is not None and not callable(factory):
+            raise TypeError("task factory must be a callable or None")
+        self._task_factory = factory
+
+    def get_task_factory(self) -> Any:
+        return self._task_factory
+
+    def run_forever(self) -> None:
+        raise RuntimeError("This event loop is already running")
+
+    def run_until_complete(self, future: Any) -> Any:
+        self.run_forever()
+
+    def close(self) -> None:
+        raise RuntimeError("Cannot close a running event loop")
+
+    async def shutdown_asyncgens(self) -> None:
+        """Do nothing: each generator is closed when it is freed."""
 
     def set_debug(self, enabled: bool) -> None:
         """Do nothing."""

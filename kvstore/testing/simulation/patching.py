@@ -42,6 +42,16 @@ def function(target: Any, wrap: Wrap) -> Iterator[None]:
         yield
 
 
+def named(replacement: Function, owner: Any, name: str) -> Function:
+    """Give a replacement the name of its place in a class or a module, where pickle looks it up."""
+    if isinstance(replacement, types.FunctionType):
+        is_class = isinstance(owner, type)
+        replacement.__module__ = owner.__module__ if is_class else getattr(owner, "__name__", "")
+        replacement.__qualname__ = f"{owner.__qualname__}.{name}" if is_class else name
+        replacement.__name__ = name
+    return replacement
+
+
 def method(owner: Any, name: str, wrap: Wrap) -> AbstractContextManager[object]:
     """Replace an attribute of a class or a module."""
-    return mock.patch.object(owner, name, wrap(getattr(owner, name)))
+    return mock.patch.object(owner, name, named(wrap(getattr(owner, name)), owner, name))

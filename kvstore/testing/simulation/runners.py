@@ -1,12 +1,10 @@
 """The event loops that a blocking function makes, as `asyncio.run` and `asyncio.Runner` do."""
 
 import asyncio
-import dis
-import sys
 from collections.abc import Awaitable
-from typing import Any
+from typing import Any, cast
 
-from kvstore.system.cpython import Function
+from kvstore.system.cpython import Function, mutable
 from kvstore.testing.simulation import executors, fibers, patching
 from kvstore.testing.simulation.event_loop import ProgramLoop, running
 from kvstore.testing.simulation.machines.aio import succeed
@@ -76,12 +74,6 @@ class ThreadLoop(ProgramLoop):
             self.incarnation.loops.remove(self)
         self._closed = True
 
-    async def shutdown_asyncgens(self) -> None:
-        """Do nothing: each generator is closed when it is freed."""
-
-    async def shutdown_default_executor(self, timeout: float | None = None) -> None:
-        await executors.finish_default_jobs(self)
-
 
 class _Policy:
     """An event loop policy that creates simulated loops."""
@@ -94,16 +86,17 @@ class _Policy:
 
     def get_event_loop(self) -> Any:
         thread = fibers.this_thread(running())
-        if thread.event_loop is None:
-            if thread.number:
-                raise RuntimeError(f"There is no current event loop in thread {thread.name!r}.")
-            thread.event_loop = asyncio._get_running_loop() or self.new_event_loop()
-        return thread.event_loop
+        # An async process runs as under `asyncio.run`, which would have set its loop.
+        if (loop := thread.event_loop or asyncio._get_running_loop()) is None:
+            raise RuntimeError(f"There is no current event loop in thread {thread.name!r}.")
+        return loop
 
 
 def _new_runner(original: Function, runner: asyncio.Runner, **options: Any) -> None:
-    """Ignore the factory: a loop such as uvloop's would run in real time."""
-    original(runner, **options | {"loop_factory": None})
+    """Replace the factory: a loop such as uvloop's would run in real time."""
+    if options.get("loop_factory"):  # only without one does the runner set the thread's loop
+        options["loop_factory"] = asyncio.new_event_loop
+    original(runner, **options)
 
 
 def _all_tasks(original: Function, loop: Any = None) -> Any:
@@ -114,17 +107,17 @@ def _all_tasks(original: Function, loop: Any = None) -> Any:
     return {task for task in loop.tasks if not task.done()}
 
 
-def _get_running_loop() -> Any:
-    """Like asyncio's, but let a blocking main function get the loop. Inside a `try` it still
-    raises, since libraries use that error to detect blocking code."""
-    if (loop := asyncio._get_running_loop()) is not None:
-        return loop
-    if fibers.in_fiber() and not fibers.this_thread(running()).number:
-        caller = sys._getframe(1)
-        handlers = dis.Bytecode(caller.f_code).exception_entries  # type: ignore[attr-defined]
-        if not any(each.start <= caller.f_lasti < each.end for each in handlers):
-            return running()
-    return asyncio.events.get_running_loop()
+def _hash_task(task: Any) -> int:
+    """Number the tasks that a program makes itself, as in a task factory, like the loop's own."""
+    if not isinstance(loop := task.get_loop(), ProgramLoop):
+        return object.__hash__(task)
+    if not hasattr(task, "_number"):
+        task._number = loop.next_number()
+    return cast(int, task._number)
+
+
+async def _finish_jobs(loop: ProgramLoop, timeout: float | None = None) -> None:
+    await executors.finish_default_jobs(loop)
 
 
 def _fail_gathering(original: Function, future: asyncio.Future[Any], error: BaseException) -> None:
@@ -138,7 +131,9 @@ def patches() -> Patches:
     yield patching.function(get_policy, inside(lambda _: _Policy(), in_imports=False))
     yield patching.function(asyncio.all_tasks, inside(_all_tasks))
     yield patching.method(asyncio.Runner, "__init__", inside(_new_runner))
-    yield patching.method(asyncio, "get_running_loop", lambda _: _get_running_loop)
+    yield mutable(asyncio.Task)
+    yield patching.method(asyncio.Task, "__hash__", lambda _: _hash_task)
+    yield patching.method(ProgramLoop, "shutdown_default_executor", lambda _: _finish_jobs)
     yield patching.method(asyncio.Runner, "__exit__", executors.tracking_exit(Exception))
     gathering = asyncio.tasks._GatheringFuture  # type: ignore[attr-defined]
     yield patching.method(gathering, "set_exception", inside(_fail_gathering))

@@ -64,9 +64,15 @@ _LOOP_SOCKETS: Final = (
     "getaddrinfo",
     "create_unix_connection",
     "create_unix_server",
-    "sock_connect",
+    "getnameinfo",
+    "connect_accepted_socket",
+    "start_tls",
+    "sendfile",
     "add_reader",
     "add_writer",
+    "remove_reader",
+    "remove_writer",
+    *(name for name in vars(asyncio.AbstractEventLoop) if name.startswith("sock_")),
 )
 
 
@@ -229,6 +235,9 @@ def _methods() -> Iterator[tuple[Any, str, Wrap]]:
         yield ProgramLoop, name, _refusing("a socket", _NO_SOCKETS)
     for name in ("subprocess_exec", "subprocess_shell"):
         yield ProgramLoop, name, _refusing("another process", _NO_PROCESSES)
+    for name in ("connect_read_pipe", "connect_write_pipe"):
+        yield ProgramLoop, name, _refusing("a pipe", "use an asyncio.Queue")
+    yield ProgramLoop, "stop", _refusing("stopping the loop of an async function", "return from it")
     # time-machine writes into the same C structures as our patches, which would crash Python.
     if importlib.util.find_spec("_time_machine") is not None:
         refusal = _refusing("starting or stopping time-machine", _NO_TIME_MACHINE)
@@ -260,7 +269,8 @@ class Sandbox:
                         wrap = inside(partial(_as_method_of, kind, virtual))
                         stack.enter_context(patching.function(bound, wrap))
         for owner, name, virtual in dates:
-            method = classmethod(inside(virtual)(partial(_class_method, vars(owner)[name])))
+            replacement = inside(virtual)(partial(_class_method, vars(owner)[name]))
+            method: Any = classmethod(patching.named(replacement, owner, name))
             stack.enter_context(replaced_attribute(owner, name, method))
         for target, wrap in (*_clocks(builtins), *_functions()):
             stack.enter_context(patching.function(target, wrap))

@@ -165,8 +165,7 @@ class Process:
         def main() -> None:
             __tracebackhide__ = True
             try:
-                if asyncio.isfuture(result := self.function()):  # such as asyncio.gather()'s
-                    result = result.get_loop().run_until_complete(result)
+                result = self.function()
             except BaseException as error:
                 ended.set_exception(error)
             else:

@@ -386,11 +386,6 @@ def test_a_pool_of_processes_works_on_copies():
     assert simulated(in_a_process(program)) == [(1, [1])]
 
 
-def test_a_function_may_return_a_future_of_the_default_loop():
-    program = lambda: asyncio.gather(asyncio.sleep(1, "a"), asyncio.sleep(2, "b"))  # noqa: E731
-    assert simulated(in_a_process(program)) == [["a", "b"]]
-
-
 def test_the_test_can_stop_a_process_with_an_event_and_wait_for_another():
     async def body(sim):
         stop, stopped = threading.Event(), threading.Event()
