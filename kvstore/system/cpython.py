@@ -68,18 +68,25 @@ def _fields_of(builtin: Any) -> _Builtin:
     raise RuntimeError(f"simulate cannot replace {builtin!r} in this version of Python")
 
 
-def _stand_in(owner: object, replacement: Function) -> object:
-    """Return a `self` for a builtin that calls `replacement`, but is pickled like `owner`.
+class _StandIn:
+    """The `self` of a replaced builtin. It calls the replacement, but pickles as the real `self`.
 
-    Python pickles a builtin by name if its `self` is a module, and else as an attribute of `self`.
+    It must be in no reference cycle: the next simulation would find the copy of the builtin that
+    the replacement holds, and replace that too.
     """
-    methods = {
-        "__call__": staticmethod(replacement),
-        "__reduce__": lambda _: (operator.getitem, ([owner], 0)),
-    }
-    if isinstance(owner, types.ModuleType):
-        return type("module", (types.ModuleType,), methods)(owner.__name__)
-    return type(getattr(owner, "__name__", type(owner).__name__), (), methods)()
+
+    __call__ = property(operator.attrgetter("_replacement"))  # faster than a method
+
+    def __init__(self, owner: object, replacement: Function) -> None:
+        self._owner = owner
+        self._replacement = replacement
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return operator.getitem, ([self._owner], 0)
+
+
+class _ModuleStandIn(_StandIn, types.ModuleType):
+    """Python pickles a builtin by its name only if its `self` is a module."""
 
 
 @contextmanager
@@ -89,7 +96,8 @@ def replaced_builtin(builtin: Any, wrap: Wrap) -> Iterator[None]:
     pointer = ctypes.c_void_p
     new_function = _api("PyCFunction_NewEx", ctypes.py_object, pointer, pointer, pointer)
     copy = new_function(fields.definition, fields.self, fields.module)
-    replacement = _stand_in(builtin.__self__, wrap(copy))
+    kind = _ModuleStandIn if isinstance(builtin.__self__, types.ModuleType) else _StandIn
+    replacement = kind(builtin.__self__, wrap(copy))
     old = _Definition.from_address(fields.definition)
     call = ctypes.cast(ctypes.pythonapi.PyObject_Call, pointer)
     definition = _Definition(old.name, call, _VARARGS_AND_KEYWORDS, old.doc)

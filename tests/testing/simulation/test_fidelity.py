@@ -3,12 +3,14 @@
 import asyncio
 import contextlib
 import datetime
+import gc
 import os
 import pickle
 import random
 import socket
 import threading
 import time
+import types
 from concurrent.futures import ProcessPoolExecutor, ThreadPoolExecutor
 
 import pytest
@@ -178,3 +180,15 @@ def test_replaced_functions_can_be_pickled():
         return [round(time.time() - each.timestamp()) for each in times], time.monotonic() > 100
 
     assert simulated(spawning(program)) == [([0, 0], True)]
+
+
+def test_a_simulation_leaves_no_copy_of_a_builtin_for_the_next_one_to_replace(request):
+    def copies():
+        return sum(type(each) is types.BuiltinFunctionType for each in gc.get_referrers(time))
+
+    simulated(spawning(int))  # it imports modules
+    request.addfinalizer(gc.enable)
+    gc.disable()
+    before = copies()
+    simulated(spawning(int))
+    assert copies() <= before
