@@ -291,7 +291,7 @@ class ProgramLoop(SimEventLoop):
             task = _Task(coro, loop=self, name=name or f"Task-{len(self.tasks)}", **options)
         else:
             task = self._task_factory(self, coro, **options | ({"name": name} if name else {}))
-            task._log_destroy_pending = False  # type: ignore[attr-defined]
+            task._log_destroy_pending = False
         self.tasks[task] = None
         task.add_done_callback(self._on_done, context=self._no_context)
         return task
