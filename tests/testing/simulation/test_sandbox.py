@@ -44,7 +44,7 @@ CLOCKS = {
     "bound early": lambda: EARLY_NOW().timestamp(),
     "localtime": lambda: time.mktime(time.localtime()),
     "strftime": lambda: int(time.strftime("%s")),
-    "event loop": lambda: asyncio.get_running_loop().time(),
+    "event loop": lambda: asyncio.new_event_loop().time(),
 }
 RANDOM_SOURCES = {
     "random": random.random,
