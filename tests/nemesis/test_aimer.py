@@ -45,7 +45,7 @@ def test_a_kind_ignores_numbers_ids_values_and_the_size_of_a_batch():
 
 def test_methods_shapes_and_names_make_different_kinds():
     calls = [put("app/a"), put("app/b"), put("app/a", lease=1), get("app/a"), claim("app/a")]
-    calls += [get("app/a", range_end=b"b"), get("app/a", revision=3)]
+    calls += [get("app/a", range_end=b"b"), get("app/a", revision=3), claim("app/a", "receipts/1")]
     assert len(kinds_of(calls)) == len(calls)
 
 

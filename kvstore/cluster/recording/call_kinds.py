@@ -9,6 +9,8 @@ A kind stands for one place in a program's code. Example: both of these calls ar
 
 import re
 import zlib
+from collections import defaultdict
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvstore.cluster.recording.calls import READS, Action, Operation, Txn
@@ -20,6 +22,8 @@ MAX_NAMES: Final = 5
 """How many names at one place of a key get kinds of their own. More are data, such as users."""
 MAX_GROUPS: Final = 100
 """The limit on the groups of all kinds together. Binary keys can vary in every part."""
+_MAX_LIKE: Final = 2
+"""A batch of keys without folders has as many top folders as keys."""
 _PART: Final = re.compile(rb"(?=.)([^/:._-]*)([/:._-]?)", re.DOTALL)
 
 
@@ -48,6 +52,7 @@ def narrow_kind(method: str, request: Operation | Txn | None) -> CallKind:
     operations = [each for each in parts if isinstance(each, Operation)]
     # One key stands for all, or each combination of keys would be a kind.
     keys = [each.key for each in sorted(operations, key=lambda each: each.action in READS)]
+    keys += [each.span.key for each in request.compares] if isinstance(request, Txn) else []
     shape = _txn_shape(request) if isinstance(request, Txn) else _traits(request)
     return CallKind(method, shape, key_shape(keys[0], ANY) if keys else b"")
 
@@ -77,14 +82,24 @@ class CallKinds:
 
 
 def _txn_shape(txn: Txn) -> str:
-    """Describe a Txn without its keys, and without the number of like parts."""
+    """Describe a Txn without its keys, and without the size of a batch."""
     lists = {
-        "if": [each.target for each in txn.compares],
-        "then": [*map(_part_shape, txn.then)],
-        "else": [*map(_part_shape, txn.otherwise)],
+        "if": sorted({each.target for each in txn.compares}),
+        "then": _branch_shape(txn.then),
+        "else": _branch_shape(txn.otherwise),
     }
-    filled = ((word, sorted(set(parts))) for word, parts in lists.items() if parts)
-    return " ".join(f"{word} {'+'.join(parts)}" for word, parts in filled).removeprefix("then ")
+    filled = (f"{word} {'+'.join(parts)}" for word, parts in lists.items() if parts)
+    return " ".join(filled).removeprefix("then ")
+
+
+def _branch_shape(branch: Sequence[Operation | Txn]) -> list[str]:
+    """List each action once for each top folder, so that a put with a receipt is "put+put"."""
+    folders = defaultdict[str, set[bytes]](set)
+    for part in branch:
+        key = key_shape(part.key) if isinstance(part, Operation) else b""
+        first = _PART.match(key)
+        folders[_part_shape(part)].add(first[1] if first else b"")
+    return sorted(shape for shape, own in folders.items() for _ in range(min(len(own), _MAX_LIKE)))
 
 
 def _part_shape(part: Operation | Txn) -> str:

@@ -30,8 +30,11 @@ class Readiness:
         probes: dict[Copy, Copy],
         timeout_s: float,
         over: asyncio.Event,
+        *,
+        is_service: bool,
     ) -> None:
         """`calls_of(name, since)` returns a copy's calls. `probes` are the --ready commands."""
+        self._is_service = is_service
         self._calls_of = calls_of
         self._probes = probes
         self._timeout_s = timeout_s
@@ -85,7 +88,8 @@ class Readiness:
         idle_at = latest = time.monotonic() + LONGEST_S
         while self._is_starting(copy, exits) and time.monotonic() < min(idle_at, latest):
             for call in self._calls_of(copy.name, since):
-                if call.hits and call.hits[-1].time > hit_at:  # an aimed fault delays the start
+                # A service may give up until it is ready, however long an aimed fault delays that.
+                if self._is_service and call.hits and call.hits[-1].time > hit_at:
                     hit_at = call.hits[-1].time
                     idle_at = time.monotonic() + IDLE_S
                     latest = max(latest, idle_at)

@@ -84,7 +84,9 @@ class Run:
             copy: self.processes.shell(plan.numbered("ready", n), plan.ready, number=n)
             for n, copy in enumerate(self.copies if plan.ready else (), 1)
         }
-        self.readiness = Readiness(self.calls_of, probes, plan.timeout_s, self.over)
+        self.readiness = Readiness(
+            self.calls_of, probes, plan.timeout_s, self.over, is_service=plan.is_service
+        )
         self.restarts = Restarts(
             plan,
             self.deployment,
@@ -280,7 +282,8 @@ class Run:
         if not (giving_up.gives_up(calls) or (is_starting and giving_up.is_hit(calls))):
             return False
         self.restarts.excuse(copy, ", and so gave up at its start", noted=False)
-        if not (plan.loop or copy.exits[1:] or self.nemesis.injected):
+        is_aimed = any(step.call for step, _ in self.outcome.hits)
+        if is_aimed and not (plan.loop or copy.exits[1:]):
             self.outcome.gave_up = True
             self.over.set()
         return True

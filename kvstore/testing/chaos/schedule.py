@@ -98,7 +98,9 @@ def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
 def lasting(names: Sequence[str], activity: Activity) -> list[str]:
     """Return the faults that can take away what the program holds, the likeliest to do so first."""
     kinds = (FAULTS[name] for name in dict.fromkeys([*FIRST, *names]) if name in names)
-    return [kind.name for kind in kinds if kind.needs in _HELD and not kind.lacking(activity)]
+    usable = (kind for kind in kinds if kind.needs in _HELD and not kind.lacking(activity))
+    # Each plain fault comes before any that also fails the recovery, which has no method.
+    return [kind.name for kind in sorted(usable, key=lambda kind: kind.method is None)]
 
 
 def closing(names: Sequence[str], catalogue: Catalogue) -> list[Kind]:
