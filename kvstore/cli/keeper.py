@@ -17,21 +17,19 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from kvstore.cli import child
-from kvstore.system import WINDOWS, libc, process_table
+from kvstore.cli.work import POLL_S, Work, send_signal
+from kvstore.system import WINDOWS, libc
 from kvstore.system.clock import uptime
 from kvstore.system.process_title import hide_passwords
 from kvstore.system.stop_signals import EXIT_BY_SIGNAL, SIGNALS
 
-POLL_S: Final = 0.02
-"""Time between two looks at the command. It must be well below the margin of the shortest TTL."""
 LEFTOVERS_S: Final = 0.2
 """Time between two searches for the processes that the command has left in the background."""
 EXIT_ERROR: Final = 1
-_KILL: Final = signal.SIGTERM if WINDOWS else signal.SIGKILL
 
 
 class Order(NamedTuple):
@@ -89,84 +87,38 @@ class _Orders:
         return uptime() >= self.until
 
 
-class _Work:
-    """The command and its descendants. Outside Linux, those whose parent has ended are missed."""
+def _leftovers(work: Work) -> set[int]:
+    """Return the processes that an ended command has left behind. Raises OSError.
 
-    def __init__(self, command: Sequence[str]) -> None:
-        self._adopts = libc.adopt_orphans()
-        self.command = subprocess.Popen(
-            command,
-            stdin=subprocess.DEVNULL,
-            preexec_fn=libc.die_with_parent if self._adopts else None,
-        )
-
-    def is_running(self) -> bool:
-        """Return whether the command itself runs, and reap the adopted processes that ended."""
-        while self._adopts and (pid := process_table.ended_child()):
-            if pid == self.command.pid:
-                self.command.wait()
-            else:
-                os.waitpid(pid, 0)
-        return self.command.poll() is None
-
-    def processes(self) -> set[int]:
-        own = {self.command.pid} if self.is_running() else set()
-        return own | set(process_table.descendants(os.getpid()))
-
-    def was_killed(self) -> bool:
-        return self.command.returncode < 0
-
-    def leftovers(self) -> set[int]:
-        """Return the processes that an ended command has left behind.
-
-        A command that exits may leave a daemon, which has its own session. A killed one may not.
-        """
-        found = set()
-        for pid in self.processes() if self._adopts else ():
-            with contextlib.suppress(ProcessLookupError):
-                if self.was_killed() or os.getsid(pid) == os.getsid(0):
-                    found.add(pid)
-        return found
-
-    def end(self, grace_s: float) -> None:
-        kill_at = uptime() + grace_s
-        asked = self.processes()
-        _signal(asked, signal.SIGTERM)
-        while (self.processes() or not self._adopts) and uptime() < kill_at:
-            time.sleep(POLL_S)
-        if not self._adopts:  # some may have lost their parent
-            _signal(asked, _KILL)
-        while _signal(self.processes(), _KILL):  # a process may have forked meanwhile
-            time.sleep(POLL_S)
+    A command that exits may leave a daemon, which has its own session. A killed one may not.
+    """
+    found = set()
+    for pid in work.processes() if work.adopts else ():
+        with contextlib.suppress(ProcessLookupError):
+            if work.child.returncode < 0 or os.getsid(pid) == os.getsid(0):
+                found.add(pid)
+    return found
 
 
-def _signal(pids: Iterable[int], number: int) -> bool:
-    """Return whether any process got the signal."""
-    is_sent = False
-    for pid in pids:
-        with contextlib.suppress(OSError):  # it has ended, or is another user's
-            os.kill(pid, number)
-            is_sent = True
-    return is_sent
-
-
-def _wait(work: _Work, orders: _Orders) -> bool:
+def _wait(work: Work, orders: _Orders) -> bool:
     """Wait for the work to end by itself. Return False if the orders run out first."""
-    while work.is_running():
+    while work.child_runs():
         if orders.have_run_out():
             return False
         while orders.signals:
-            work.command.send_signal(orders.signals.popleft())
+            work.child.send_signal(orders.signals.popleft())
         time.sleep(POLL_S)
     asked: set[int] = set()
-    while leftovers := work.leftovers():
+    while True:
+        with contextlib.suppress(OSError):  # some may be left, so keep the lock and look again
+            if not (leftovers := _leftovers(work)):
+                return True
+            if orders.stop or work.child.returncode < 0:  # a shell does not pass a signal on
+                send_signal(leftovers - asked, signal.SIGTERM)
+                asked |= leftovers
         if orders.have_run_out():
             return False
-        if orders.stop or work.was_killed():  # a shell does not pass a signal on to its children
-            _signal(leftovers - asked, signal.SIGTERM)
-            asked |= leftovers
         time.sleep(max(min(LEFTOVERS_S, orders.until - uptime()), 0))
-    return True
 
 
 def _fail(text: str, code: int = EXIT_ERROR) -> int:
@@ -182,17 +134,27 @@ def _keep(command: Sequence[str], grace_s: float) -> int:
     for number in SIGNALS:  # `kvstore lock` gets them too. Unlike SIG_IGN, this is not inherited.
         signal.signal(number, lambda *_: None)
     try:
-        work = _Work(command)
+        work = Work()
+        work.child = subprocess.Popen(
+            command,
+            stdin=subprocess.DEVNULL,
+            preexec_fn=libc.die_with_parent if work.adopts else None,
+        )
     except OSError as error:
         return _fail(f"{command[0]}: {error.strerror}")
     if not WINDOWS:
         os.setpgid(0, 0)  # out of reach of Ctrl-Z, and of a kill of the caller's group
         signal.signal(signal.SIGTTOU, signal.SIG_IGN)  # or a message could stop this process
-    orders.follow()
-    if not _wait(work, orders):
-        work.end(grace_s)
+    has_ended = False
+    try:
+        orders.follow()
+        has_ended = _wait(work, orders)
+    finally:  # after an error here too, since `kvstore lock` then releases the lock
+        if not has_ended:
+            work.end(grace_s)
+    if not has_ended:
         return _fail("the command was ended, because its lock is lost")
-    if code := work.command.returncode:
+    if code := work.child.returncode:
         return _fail(child.failure(code), code if code > 0 else EXIT_BY_SIGNAL - code)
     return 0
 

@@ -14,6 +14,7 @@ from kvstore.cli.actions import Action, BadArguments, Failed, Flag, Invocation, 
 from kvstore.cli.global_flags import integer
 from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
+from kvstore.cli.work import Work
 from kvstore.client import Lock
 from kvstore.client.loss import TRUSTED
 from kvstore.system.console import encode_word
@@ -56,11 +57,12 @@ def _hold(call: Invocation, lock: Lock) -> None:
 def _lock(call: Invocation) -> None:
     name = _name(call)
     command = call.words[1:]
+    work = _prepare_work() if command else None  # refuse before waiting for the lock
     lock = _acquire(call, lambda: call.client.lock(name, ttl=call.options.ttl))
-    if not command:
+    if work is None:
         return _hold(call, lock)
     variables = {"ETCD_LOCK_KEY": encode_word(lock.key), "ETCD_LOCK_REV": b"%d" % lock.revision}
-    code = _run(command, variables, lock)
+    code = _run(work, command, variables, lock)
     if lock.lost:
         raise Failed(f"the lock was lost while the command ran: {lock.lost.reason}")
     if code > 0:
@@ -70,8 +72,18 @@ def _lock(call: Invocation) -> None:
     return None
 
 
-def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
-    """Run a command under a `keeper`, and return the keeper's exit code."""
+def _prepare_work() -> Work:
+    try:
+        return Work()
+    except OSError as error:
+        raise Failed(
+            f"processes cannot be listed ({error}). The command was not started, because its"
+            " children could outlive the lock. On Linux, mount /proc"
+        ) from None
+
+
+def _run(work: Work, command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
+    """Run a command under a `keeper`. Once the work has ended, return the keeper's exit code."""
     signals: list[int] = []
     loss = lock._async._loss
     # The lease lasts a little longer than it is trusted. Use half of that time, and keep the rest.
@@ -79,7 +91,8 @@ def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
     told = None
     # Install the handlers first, so that a signal during the start cannot release the lock.
     with on_signals(signals.append), keeper.start(command, grace_s, variables) as process:
-        while True:
+        work.child = process
+        while work.child_runs():
             until = -math.inf if lock.lost else loss.deadline
             if until != told:
                 keeper.send(process, keeper.Order(until))
@@ -90,7 +103,12 @@ def _run(command: list[str], variables: dict[str, bytes], lock: Lock) -> int:
                 forwards = number == signal.SIGTERM or (os.getpid() == 1 and not os.isatty(0))
                 keeper.send(process, keeper.Order(until, True, number if forwards else 0))
             with contextlib.suppress(subprocess.TimeoutExpired):
-                return process.wait(CHECK_S)
+                process.wait(CHECK_S)
+        if process.returncode < 0:  # the keeper was killed, and has left its work to this process
+            work.end(grace_s)
+            while work.may_run() and not lock.lost.wait(keeper.LEFTOVERS_S):
+                pass  # another user's process cannot be ended, so keep the lock for it
+        return process.returncode
 
 
 def _elect(call: Invocation) -> None:
@@ -133,7 +151,11 @@ ACTIONS: Final = {
         "Acquire a lock, print its key, and hold the lock until Ctrl-C. If COMMAND is given, run it"
         " under the lock instead, with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. Write"
         " -- before a command that has flags. If the lock is lost or this process dies, COMMAND and"
-        " its children are ended. The lock of a dead process is held until its lease expires.",
+        " its children are ended. The lock of a dead process is held until its lease expires. A"
+        " second process, the keeper, is the parent of COMMAND. If the keeper is killed, COMMAND"
+        " and its children are ended before the lock is released. That needs Linux, and fails if"
+        " both processes are killed at once. On Linux, COMMAND is refused without /proc, which may"
+        " have the options hidepid and subset.",
         (_ttl(10),),
     ),
     "elect": Action(

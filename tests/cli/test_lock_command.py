@@ -27,6 +27,25 @@ echo $$
 wait
 """
 """Ignores SIGTERM, as do its child and its orphaned daemon. Prints the three process IDs."""
+FAILING_PROC = """
+import errno, os, sys
+def refuse(event, arguments):
+    if event == "os.listdir" and arguments[0] in ("/proc", b"/proc"):
+        if os.path.exists({folder!r} + "/fails"):
+            with open({folder!r} + "/tries", "a") as tries:
+                tries.write(".")
+            raise OSError(errno.ENFILE, "Too many open files in system")
+sys.addaudithook(refuse)
+"""
+HIDDEN_JOB = """
+import ctypes, time
+prctl = ctypes.CDLL(None).prctl
+prctl(15, b"hidden")  # PR_SET_NAME
+prctl(4, ctypes.c_ulong(0))  # PR_SET_DUMPABLE
+print("works", flush=True)
+time.sleep(600)
+"""
+"""Like ssh-agent, it is not dumpable, so hidepid hides it even from its own user."""
 PIPES = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE, "text": True}
 
 
@@ -108,13 +127,88 @@ def test_the_work_can_clean_up_before_it_is_killed(lock, client):
     assert holder.stdout.read() == "cleaned\n"
 
 
-@pytest.mark.long
-def test_the_command_does_not_outlive_its_keeper(lock):
-    holder = lock("echo $$; exec sleep 600")
-    (command,) = printed_processes(holder, 1)
-    command.parent().kill()
+def test_the_work_does_not_outlive_a_killed_keeper_but_an_earlier_child_does(lock, client):
+    holder = lock(STUBBORN, through=("sh", "-c", 'sleep 600 & echo $!; exec "$@"', "sh"))
+    earlier, *work = printed_processes(holder, 4)
+    work[-1].parent().kill()
+    with client.lock("job", timeout_s=HANGS_S):
+        assert all(map(has_ended, work))
     assert holder.wait(HANGS_S) == 128 + signal.SIGKILL
-    wait_until(lambda: has_ended(command), HANGS_S, "the command has ended")
+    assert not has_ended(earlier)
+
+
+@pytest.fixture
+def failing_proc(tmp_path):
+    """A prefix under which /proc cannot be listed while "fails" exists. Failures go to "tries"."""
+    (tmp_path / "sitecustomize.py").write_text(FAILING_PROC.format(folder=str(tmp_path)))
+    (tmp_path / "tries").touch()
+    return ("env", f"PYTHONPATH={tmp_path}")
+
+
+def wait_for_tries(folder, holder):
+    def has_retried():
+        return (folder / "tries").stat().st_size >= 3 or holder.poll() is not None
+
+    wait_until(has_retried, HANGS_S, "the listing was repeated")
+
+
+@pytest.mark.parametrize("victim", ["command", "keeper"])
+def test_the_lock_is_kept_while_the_work_cannot_be_listed(
+    lock, client, failing_proc, tmp_path, victim
+):
+    holder = lock("sleep 600 & echo $!; echo $$; wait", through=failing_proc)
+    job, command = printed_processes(holder, 2)
+    (tmp_path / "fails").touch()
+    (command if victim == "command" else command.parent()).kill()
+    wait_for_tries(tmp_path, holder)
+    assert (holders(client), has_ended(job)) == (1, False)
+    (tmp_path / "fails").unlink()
+    assert holder.wait(HANGS_S) == 128 + signal.SIGKILL
+    assert (holders(client), has_ended(job)) == (0, True)
+
+
+@pytest.mark.long
+def test_a_lost_lock_ends_the_command_without_a_listing(lock, client, failing_proc, tmp_path):
+    holder = lock("echo $$; exec sleep 600", through=failing_proc)
+    (command,) = printed_processes(holder, 1)
+    (tmp_path / "fails").touch()
+    client.delete("job/", prefix=True)
+    assert (holder.wait(HANGS_S), has_ended(command)) == (1, True)
+
+
+def test_a_command_is_refused_if_processes_cannot_be_listed(lock, failing_proc, tmp_path):
+    (tmp_path / "fails").touch()
+    holder = lock("echo ran", through=failing_proc)
+    out, errors = holder.communicate(timeout=HANGS_S)
+    assert (holder.returncode, out) == (1, "")
+    assert "processes cannot be listed" in errors
+
+
+def sandbox(option):
+    """Return a prefix for a new PID namespace. Without an option, it keeps the outer /proc."""
+    words = ["unshare", "--mount", "--pid", "--fork", "--kill-child", "sh", "-c"]
+    mount = f"mount -t proc -o {option} proc /proc || exit; " if option else ""
+    # Root sees through hidepid by its capabilities and its group. The shell remains as PID 1, which
+    # is then hidden, and keeps the namespace and any work in it alive.
+    confined = "setpriv --bounding-set=-all --inh-caps=-all --regid=65534 --clear-groups"
+    if subprocess.run([*words, f"{mount}{confined} true"], capture_output=True).returncode:
+        pytest.skip("a restricted /proc needs root and namespaces")
+    return (*words, f'{mount}{confined} "$@"; echo "exit $?"; exec sleep 600', "sh")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("option", ["subset=pid", "hidepid=1", "hidepid=2", ""])
+@pytest.mark.parametrize("command", ["waits", "exits"])
+def test_a_restricted_proc_hides_no_work(lock, client, tmp_path, option, command):
+    (tmp_path / "job.py").write_text(HIDDEN_JOB)
+    script = f"{sys.executable} {tmp_path}/job.py & {'wait' if command == 'waits' else ''}"
+    holder = lock(script, through=sandbox(option))
+    assert holder.stdout.readline() == "works\n"
+    family = psutil.Process(holder.pid).children(recursive=True)
+    (job,) = (each for each in family if not has_ended(each) and each.name() == "hidden")
+    client.delete("job/", prefix=True)
+    assert holder.stdout.readline() == "exit 1\n", "the lock was held for the job, and then lost"
+    assert has_ended(job)
 
 
 @pytest.mark.long

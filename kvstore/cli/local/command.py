@@ -86,6 +86,17 @@ def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[
         relay.close()
 
 
+def offspring(command: int) -> list[int]:
+    """Return the descendants of a command that is about to be signalled, or else warn."""
+    try:
+        return process_table.descendants(command)
+    except OSError as error:
+        text = f"kvstore local: cannot list the command's children, so some may run on: {error}\n"
+        with suppress(OSError):  # the terminal may be gone
+            os.write(2, os.fsencode(text))
+        return []
+
+
 def _has_controlling_terminal() -> bool:
     try:
         os.close(os.open(os.ctermid(), os.O_RDONLY | os.O_NONBLOCK))
@@ -120,7 +131,7 @@ class _SignalRelay:
             if was_for_group and self._has_own_group:
                 os.killpg(pid, number)
             elif not was_for_group or os.getpgid(pid) != os.getpgrp():
-                children = [-pid] if self._has_own_group else process_table.descendants(pid)
+                children = [-pid] if self._has_own_group else offspring(pid)
                 self._descendants[number] = children
                 self._process.send_signal(number)
 

@@ -23,8 +23,8 @@ from pathlib import Path
 from typing import Final, Self
 
 from kvstore.cli.local import questions
+from kvstore.cli.local.command import offspring
 from kvstore.cli.local.description import Description
-from kvstore.system import process_table
 from kvstore.system.inherited import stream_for_child
 from kvstore.system.stop_signals import blocking
 
@@ -149,10 +149,11 @@ class Launcher:
                 command = int(line)
         if self._is_detached:
             return
-        # The negative number means the command's process group, if it has its own.
-        for pid in (command, -command, *process_table.descendants(command)) if command else ():
-            with suppress(OSError):
-                os.kill(pid, signal.SIGKILL)
+        if command:
+            # The negative number means the command's process group, if it has its own.
+            for pid in (command, -command, *offspring(command)):
+                with suppress(OSError):
+                    os.kill(pid, signal.SIGKILL)
         os.kill(os.getpid(), signal.SIGTERM)
 
 

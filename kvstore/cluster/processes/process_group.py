@@ -93,7 +93,11 @@ class ProcessGroup(subprocess.Popen[bytes]):
 
     def _find_groups(self) -> None:
         if self._may_be_wrapper and self.returncode is None:  # the search takes milliseconds
-            for pid in process_table.descendants(self.pid):
+            try:
+                descendants = process_table.descendants(self.pid)
+            except OSError:
+                return  # a group that is missed holds the log open, so it does not count as ended
+            for pid in descendants:
                 with contextlib.suppress(ProcessLookupError):
                     if (group := os.getpgid(pid)) not in (*self._groups, os.getpgrp()):
                         self._groups.add(group)

@@ -10,6 +10,7 @@ import sys
 
 import pytest
 
+from kvstore.cli.local.command import offspring
 from kvstore.cli.local_command import main
 from kvstore.system import process_table, procfs
 from kvstore.testing import wait_until
@@ -176,6 +177,17 @@ def test_without_proc_the_children_of_a_command_end_with_it(project, kill, numbe
     kill(launcher.pid, number)
     project.finish(launcher)
     wait_until(lambda: not runs(child), WAIT_S, "the child has ended")
+
+
+def test_children_that_cannot_be_listed_cause_a_warning(monkeypatch, capfd):
+    def fail(pid):
+        raise OSError("no table")
+
+    offspring(os.getpid())
+    assert capfd.readouterr().err == ""
+    monkeypatch.setattr(process_table, "descendants", fail)
+    assert offspring(os.getpid()) == []
+    assert "some may run on: no table" in capfd.readouterr().err
 
 
 @pytest.mark.long
