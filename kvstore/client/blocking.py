@@ -35,7 +35,7 @@ class _Resource:
     _async: Resource
 
     def close(self) -> None:
-        """Close this object, as leaving a ``with`` block does. Its class describes the effect."""
+        """Close this object. Its class describes the effect."""
         try:
             run(self._async.close())
         except BaseException:
@@ -146,7 +146,7 @@ class Lease(_Resource):
 
 
 class Lock(KV, _Resource):
-    """A held lock. `close()` releases it.
+    """A held lock.
 
     A lock has the same key-value methods as a client: `put`, `get`, `delete`, `value`, `entry`,
     `scan`, `txn`, `compare_and_swap`, `update` and `transact`.
@@ -156,8 +156,9 @@ class Lock(KV, _Resource):
     `LockLost`.
 
     If the lock is lost during a ``with`` block, the end of the block raises `LockLost`, unless the
-    block is already raising an exception. It does not raise if you have seen the loss: if you found
-    `lost` set, or a write raised `LockLost`.
+    block is already raising an exception. `release` raises it too. Neither raises if you have seen
+    the loss: if you found `lost` set, or a write raised `LockLost`. `close()` releases the lock
+    without reporting a loss, so use it to clean up after another error.
 
     Attributes:
         key: the key that represents this holder.

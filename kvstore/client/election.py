@@ -24,7 +24,7 @@ class AsyncLeadership(AsyncLock):
         await self.put(self.key, value, lease=self.lease)
 
     async def resign(self) -> None:
-        """Let the next candidate lead."""
+        """Let the next candidate lead. Like `release`, this raises LockLost for an unseen loss."""
         await self.release()
 
 

@@ -117,8 +117,8 @@ class LeaseLost(ClientError):
 class LockLost(LeaseLost):
     """The lock or leadership is no longer held.
 
-    If a write raises this error, that write had no effect. If the end of a ``with`` block raises
-    it, the block has run, but another holder may have run at the same time.
+    If a write raises this error, that write had no effect. If `release` or the end of a ``with``
+    block raises it, your work has run, but another holder may have run at the same time.
     """
 
 

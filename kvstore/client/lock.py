@@ -80,8 +80,13 @@ class AsyncLock(AsyncKV, Resource):
         """A fencing token for other systems: every later holder has a higher one."""
 
     async def release(self) -> None:
-        """Release the lock. In an outage, the client keeps trying in the background."""
-        await super().close()
+        """Release the lock. In an outage, the client keeps trying in the background.
+
+        Raises:
+            LockLost: the lock had been lost, and you had not seen that. Nothing is left to release.
+        """
+        await self.close()
+        self._require_success()
 
     async def _close(self) -> None:
         await self.lease._close()
@@ -98,9 +103,6 @@ class AsyncLock(AsyncKV, Resource):
         except ClientError as error:
             text = "the key %r may have outlived its lease: %s"
             worker.log_in_caller(log.info, text, self.key, error)
-
-    async def close(self) -> None:
-        await self.release()
 
     async def __aenter__(self) -> Self:
         if not self._entered.acquire(blocking=False):
@@ -153,7 +155,7 @@ class AsyncLock(AsyncKV, Resource):
                 lease = await leases.grant(ttl)
                 lock = new(lease) if new else cls(connection, name, lease)
                 async with contextlib.AsyncExitStack() as undo:
-                    undo.push_async_callback(lock.release)
+                    undo.push_async_callback(lock.close)
                     if await lock._wait_in_line(value, deadline):
                         lock._watch_own_key()
                         undo.pop_all()  # only now, since no thread may be left to start

@@ -125,6 +125,22 @@ def test_a_block_whose_lease_has_ended_raises(client, kind):
         revoke(client, held.lease.id)
 
 
+@pytest.mark.parametrize("kind", ["lock", "leadership", "permit", "job"])
+def test_a_release_reports_a_loss_once_and_a_close_never(client, kind):
+    def release(held):
+        return held.resign() if kind == "leadership" else held.release()
+
+    release(hold(client, kind))
+    held = hold(client, kind)
+    revoke(client, held.lease.id)
+    with pytest.raises(LockLost, match="is no longer"):
+        release(held)
+    release(held)
+    held = hold(client, kind)
+    revoke(client, held.lease.id)
+    held.close()
+
+
 def test_a_loss_that_only_the_client_has_noticed_is_raised_after_the_release(client):
     lock = hold(client, "lock")
     client.delete(lock.key)
@@ -147,6 +163,7 @@ def test_a_program_is_not_told_of_a_loss_that_it_has_seen(client):
         with hold(client, "lock") as lock:
             revoke(client, lock.lease.id)
             notice(lock)
+            lock.release()
 
 
 def test_a_loss_does_not_hide_the_blocks_own_error(client):

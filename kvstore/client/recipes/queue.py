@@ -247,7 +247,7 @@ class AsyncQueue[V]:
                     while not job and not idle._loss and monotonic() < deadline:
                         job, revision = await self._take()
                         if job:
-                            undo.push_async_callback(job.release)
+                            undo.push_async_callback(job.close)
                         else:
                             claims = self._prefix + b"claims/"
                             end = self._count + b"\0"
