@@ -38,6 +38,7 @@ from kvstore.client.runtime import Metadata, Runtime, log
 from kvstore.client.settings import UNSET, Settings, base_settings
 from kvstore.client.snapshot import read_snapshot
 from kvstore.client.stream import first_response
+from kvstore.client.subclasses import refuse_override_of_call
 from kvstore.client.tasks import Tasks
 from kvstore.client.timeouts import CallTimeout
 from kvstore.client.users import AsyncUsers
@@ -99,6 +100,10 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         )
         self._use(Connection(settings, type(self)._runtime()))
 
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        refuse_override_of_call(cls, AsyncClient)
+
     def _use(self, connection: Connection) -> None:
         self._origin = connection
         self._first_leases = Leases(connection)
@@ -128,6 +133,9 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
 
     async def call(self, name: str, request: Any, timeout_s: float | None = None) -> Any:
         """Send a message from `kvstore.pb.rpc_pb2` to an RPC such as ``KV/Put``.
+
+        The other methods do not go through this one. So a subclass that overrides it is refused
+        with TypeError when it is defined. To see or block all requests, use a gRPC interceptor.
 
         Returns:
             the response. A streaming RPC other than ``Lease/LeaseKeepAlive`` returns grpcio's own

@@ -25,6 +25,7 @@ from kvstore.client.replica import Replica
 from kvstore.client.resource import Resource
 from kvstore.client.runtime import run
 from kvstore.client.settings import UNSET
+from kvstore.client.subclasses import refuse_override_of_call
 from kvstore.client.threads import Threads
 from kvstore.client.values import Data, Event
 from kvstore.client.watcher import AsyncWatcher
@@ -403,6 +404,10 @@ class Client(KV, _Resource):
         )
 
     __init__.__doc__ = AsyncClient.__init__.__doc__
+
+    def __init_subclass__(cls, **options: Any) -> None:
+        super().__init_subclass__(**options)
+        refuse_override_of_call(cls, Client)
 
     def events[AnyStr: (str, bytes)](
         self,
