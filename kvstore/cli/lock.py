@@ -16,6 +16,7 @@ from kvstore.cli.key_output import as_text
 from kvstore.cli.output import ignore_unstarted_calls
 from kvstore.cli.work import Work
 from kvstore.client import Lock
+from kvstore.client.lock import is_contender
 from kvstore.client.loss import TRUSTED
 from kvstore.system.console import encode_word
 from kvstore.system.stop_signals import EXIT_BY_SIGNAL, on_signals
@@ -125,7 +126,7 @@ def _elect(call: Invocation) -> None:
             first = call.client.get(
                 name + b"/", prefix=True, sort_target="CREATE", sort_order="ASCEND", limit=1
             )
-            if first.kvs and first.kvs[0] != shown:
+            if first.kvs and is_contender(first.kvs[0], name) and first.kvs[0] != shown:
                 shown = first.kvs[0]
                 call.show(as_text(first, call.options), first)
     return None

@@ -275,7 +275,8 @@ class AsyncClient(AsyncAdmin, AsyncUsers, Resource):
         Raises:
             BarrierBroken: another waiting caller died or gave up, or this caller lost its lease.
             LockTimeout: too few callers arrived within `timeout_s`.
-            ValueError: the other callers passed a different number of `parties`.
+            ValueError: the other callers passed a different number of `parties`, or a key that no
+                party wrote is in the way.
         """
         await barrier.wait(self, name, parties, party, ttl, timeout_s)
 

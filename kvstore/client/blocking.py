@@ -235,6 +235,7 @@ class Queue[T]:
 
         Raises:
             OutcomeUnknown: the job may have been added.
+            ValueError: a key that no queue wrote is in the way.
         """
         return run(self._async.put(payload, id=id))
 
@@ -246,6 +247,7 @@ class Queue[T]:
 
         Raises:
             LockTimeout: no job was claimed within `timeout_s`.
+            ValueError: a key that no queue wrote is in the way.
         """
         opening = partial(self._async.claim, timeout_s=timeout_s)
         return open_resource(self._async._client._connection, opening, Job)
@@ -480,7 +482,7 @@ class Client(KV, _Resource):
 
         Raises:
             LockTimeout: the lock was not acquired within `timeout_s`.
-            ValueError: another caller passed a different `limit`.
+            ValueError: another caller passed a different `limit`, or another key is in the way.
         """
         opening = partial(self._async.semaphore, name, limit, ttl=ttl, timeout_s=timeout_s)
         return open_resource(self._async._connection, opening, Lock)

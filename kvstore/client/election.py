@@ -4,12 +4,13 @@ from collections.abc import AsyncGenerator
 
 from kvstore.client.errors import Unavailable
 from kvstore.client.lease import Leases
-from kvstore.client.lock import AsyncLock, find_contender
+from kvstore.client.lock import AsyncLock, find_key, is_contender
 from kvstore.client.resource import opening
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.values import Data, decode, encode, with_range
 from kvstore.client.watch import Watch
 from kvstore.client.watcher import wait_for_event
+from kvstore.pb import kv_pb2
 
 
 class AsyncLeadership(AsyncLock):
@@ -45,8 +46,13 @@ class AsyncElection[AnyStr: (str, bytes)]:
 
     async def leader(self) -> AnyStr | None:
         """Return the leader's value, or None if there is no leader."""
-        leader, _ = await find_contender(self._connection, self._name, "ASCEND")
+        oldest, _ = await find_key(self._connection, self._name, "ASCEND")
+        leader = self._as_leader(oldest)
         return None if leader is None else decode(leader.value, self._name)
+
+    def _as_leader(self, oldest: kv_pb2.KeyValue | None) -> kv_pb2.KeyValue | None:
+        """If the oldest key is not a candidate's, all candidates wait for it, so none leads."""
+        return oldest if oldest is not None and is_contender(oldest, self._name) else None
 
     async def observe(self) -> AsyncGenerator[AnyStr | None]:
         """Yield what `leader` returns, now and after each change. Outdated values are skipped."""
@@ -54,14 +60,15 @@ class AsyncElection[AnyStr: (str, bytes)]:
         last_yielded = None
         while True:
             try:
-                leader, revision = await find_contender(connection, self._name, "ASCEND")
+                oldest, revision = await find_key(connection, self._name, "ASCEND")
             except Unavailable:
                 if last_yielded is None:
                     raise
                 await connection.sleep(MAX_PAUSE_S)
                 continue
+            leader = self._as_leader(oldest)
             if last_yielded != [leader]:
                 last_yielded = [leader]
                 yield None if leader is None else decode(leader.value, self._name)
-            keys = with_range(leader.key if leader else encode(self._name) + b"/", not leader, {})
+            keys = with_range(oldest.key if oldest else encode(self._name) + b"/", not oldest, {})
             await wait_for_event(Watch(connection, start_revision=revision + 1, **keys))

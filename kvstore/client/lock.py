@@ -6,6 +6,7 @@ lock, and every other contender watches only the one before it.
 
 import contextlib
 import math
+import re
 import threading
 from collections.abc import Callable
 from typing import Any, Final, Self
@@ -39,6 +40,7 @@ from kvstore.system.clock import monotonic
 
 UNWATCHED_S: Final = 0.1
 """Delay before a holder starts watching its own key, so that a brief hold needs no watch."""
+_LEASE_ID: Final = re.compile(rb"-?[1-9a-f][0-9a-f]{0,15}")
 _OPERATIONS: Final = {"KV/Put": "put", "KV/DeleteRange": "delete_range", "KV/Txn": "txn"}
 
 
@@ -49,12 +51,23 @@ def deadline_of(timeout_s: float | None) -> float:
         raise TypeError(f"timeout_s must be a number of seconds, not {timeout_s!r}") from None
 
 
-async def find_contender(
+def is_contender(kv: kv_pb2.KeyValue, name: Data) -> bool:
+    """Return whether a key under a name is a contender's, and not data or a longer name's.
+
+    A contender creates its key under the lease that the key names. Only a later write can move it.
+    """
+    lease = kv.key.removeprefix(encode(name) + b"/")
+    if kv.lease and lease in (b"%x" % kv.lease, b"%d" % kv.lease):  # Node's etcd3 uses decimal
+        return True
+    return kv.version > 1 and bool(_LEASE_ID.fullmatch(lease))
+
+
+async def find_key(
     connection: Connection, name: Data, order: str, **fields: Any
 ) -> tuple[kv_pb2.KeyValue | None, int]:
-    """Return the oldest (ASCEND) or newest (DESCEND) contender, and the revision of the read.
+    """Return the oldest (ASCEND) or newest (DESCEND) key under a name, and the read's revision.
 
-    Every key under the name counts, as in etcd: a leader may move its key to another lease or none.
+    A contender waits for every older key, whoever wrote it, so that it agrees with etcd's.
     """
     response = await AsyncKV(connection).get(
         encode(name) + b"/", prefix=True, sort_target="CREATE", sort_order=order, limit=1, **fields
@@ -173,7 +186,7 @@ class AsyncLock(AsyncKV, Resource):
         self.revision = put.header.revision
         while not self._loss:
             try:
-                ahead, revision = await find_contender(
+                ahead, revision = await find_key(
                     self._connection, self._name, "DESCEND", max_create_revision=self.revision - 1
                 )
                 if ahead is None:

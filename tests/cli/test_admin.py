@@ -5,6 +5,7 @@ import json
 import shutil
 import signal
 import subprocess
+import urllib.request
 
 import pytest
 
@@ -92,6 +93,24 @@ def test_an_observer_sees_each_leader_and_a_lost_session_fails(shared_etcd):
             assert [observer.stdout.readline() for _ in range(2)][1] == "two\n"
         observer.send_signal(signal.SIGINT)
         assert observer.wait(HANGS_S) == 0
+
+
+@pytest.mark.long
+def test_an_observer_does_not_take_data_for_a_leader(shared_etcd):
+    client = shared_etcd.client(timeout_s=60)
+    client.put("e/url", "data")
+    metrics = f"http://{shared_etcd.endpoints[0].removeprefix('http://')}/metrics"
+
+    def is_watching():
+        with urllib.request.urlopen(metrics, timeout=HANGS_S) as response:
+            return b"\netcd_debugging_mvcc_watcher_total 0" not in response.read()
+
+    wait_until(lambda: not is_watching(), HANGS_S, "earlier watches have ended")
+    with running(shared_etcd, "elect", "-l", "e") as observer:
+        wait_until(is_watching, HANGS_S, "the observer has read the key")
+        client.delete("e/url")
+        with client.election("e").campaign("one"):
+            assert [observer.stdout.readline() for _ in range(2)][1] == "one\n"
 
 
 def test_root_cannot_be_locked_out_by_an_empty_password(shared_etcd):

@@ -6,11 +6,15 @@ arrivals. Each party has three keys under its lease:
 - ``waiting/PARTY`` is deleted when the round ends. If it vanishes earlier, its party has died.
 - ``intact/ROUND/LEASE`` is deleted only if the round breaks, so a slow party can read the outcome.
 - ``arrived/LEASE`` stays. It keeps an arrival whose response was lost from counting twice.
+
+A round's end deletes all of ``waiting/``, since a transaction has room for only 128 single keys. So
+the barrier refuses to go on while that prefix has a key that no party wrote.
 """
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+import re
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.errors import (
     BarrierBroken,
@@ -22,14 +26,16 @@ from kvstore.client.errors import (
 )
 from kvstore.client.lease import AsyncLease
 from kvstore.client.lock import deadline_of
-from kvstore.client.recipes.waiting import prefix_of, require_count, wait_for_change
+from kvstore.client.recipes.waiting import foreign_key, prefix_of, require_count, wait_for_change
 from kvstore.client.retries import MAX_PAUSE_S
-from kvstore.client.txn import Delete, Get, Key, Operation, Put
+from kvstore.client.txn import Condition, Delete, Get, Key, Operation, Put
 from kvstore.client.values import Data, Entry, encode, prefix_end
 from kvstore.system.clock import monotonic
 
 if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
+
+_ROUND: Final = re.compile(rb"\d+ -?[0-9a-f]+")
 
 
 async def wait(
@@ -83,15 +89,18 @@ class _Party:
         )
         self._arrived = prefix + b"arrived/" + self._id
         self._gave_up = False
+        self._last_round = b""
+        """The value of `round` at the last read, which names the `intact` keys to count."""
 
     async def step(self) -> bool:
         """Arrive, wait or break the round, as its state requires. Return True once it passed."""
         reads: list[Operation[Any]] = [
             *map(Get, (self._round, self._arrived, self._waiter_key)),
             Get(self._waiting, prefix=True, count_only=True),
+            Get(self._intact_prefix(self._last_round), prefix=True, count_only=True),
         ]
         state = await self._client.txn(then=reads)
-        current, arrived, waiter, alive = state.results
+        current, arrived, waiter, alive, intact = state.results
         duplicate = waiter is not None and waiter.lease != self._lease.id
         if ended := arrived and (duplicate or not waiter):
             if await self._client.entry(self._intact_prefix(arrived.value) + self._id):
@@ -102,16 +111,26 @@ class _Party:
             raise LeaseLost(self._lease._loss.reason)
         if ended:
             raise BarrierBroken(f"a party of {self._name!r} has died or given up")
+        if arrived and current is None:
+            raise BarrierBroken(f"{self._round!r} was deleted")
+        if current and not _ROUND.fullmatch(current.value):
+            raise foreign_key(self._round, "barrier")
+        if current and current.value != self._last_round:
+            self._last_round = current.value
+            return False
+        if alive > (intact if current else 0):  # a party's two keys come and go together
+            raise ValueError(
+                f"a key under {self._waiting!r} belongs to no party of this barrier:"
+                " use another name"
+            )
         # A duplicate is an earlier incarnation of this party, whose lease has not ended yet.
         if current and (alive < current.version or duplicate):
-            await self._break(current)
-        elif not arrived:
-            await self._arrive(current)
-        elif current is None:
-            raise BarrierBroken(f"{self._round!r} was deleted")
+            await self._break(current, state.revision)
+        elif not (arrived and current):
+            await self._arrive(current, state.revision)
         elif monotonic() >= self._deadline:
             self._gave_up = True
-            await self._break(current)
+            await self._break(current, state.revision)
         else:
             await wait_for_change(
                 self._client,
@@ -124,7 +143,7 @@ class _Party:
             )
         return False
 
-    async def _arrive(self, current: Entry[bytes] | None) -> None:
+    async def _arrive(self, current: Entry[bytes] | None, read_at: int) -> None:
         lease = self._lease
         value = current.value if current else b"%d %s" % (self._parties, self._id)
         if (parties := value.partition(b" ")[0]) != b"%d" % self._parties:
@@ -139,13 +158,20 @@ class _Party:
         else:
             writes += self._end()
         unchanged = Key(self._round).mod_revision == (current.mod_revision if current else 0)
-        await self._client.txn(unchanged, Key(self._arrived).missing, then=writes)
+        await self._client.txn(
+            unchanged, Key(self._arrived).missing, self._no_new_waiter(read_at), then=writes
+        )
 
-    async def _break(self, current: Entry[bytes]) -> None:
+    async def _break(self, current: Entry[bytes], read_at: int) -> None:
         await self._client.txn(
             Key(self._round).create_revision == current.create_revision,
+            self._no_new_waiter(read_at),
             then=[*self._end(), Delete(self._intact_prefix(current.value), prefix=True)],
         )
+
+    def _no_new_waiter(self, read_at: int) -> Condition:
+        """Return the condition that `step` has checked every key under ``waiting/``."""
+        return Key(self._waiting, prefix=True).mod_revision <= read_at
 
     def _end(self) -> list[Delete]:
         return [Delete(self._round), Delete(self._waiting, prefix=True)]

@@ -10,12 +10,15 @@ those from the oldest unfinished one to just after the last claimed one. Under t
 - ``ids/ID`` has the number of a job that was put with an ID.
 - ``idle`` is a lock. Only its holder watches for jobs, so a new job wakes one worker. If
   that worker dies, new jobs wait for its TTL, or for a busy worker to finish.
+
+Other keys under the name are ignored. If one is in the place of a key above, the queue refuses it.
 """
 
 from __future__ import annotations
 
 import contextlib
 import random
+import re
 import threading
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -36,7 +39,7 @@ from kvstore.client.errors import (
 from kvstore.client.kv import FIRST_BACKOFF_S, MAX_BACKOFF_S
 from kvstore.client.lease import AsyncLease, require_ttl
 from kvstore.client.lock import AsyncLock, deadline_of
-from kvstore.client.recipes.waiting import prefix_of, wait_for_change
+from kvstore.client.recipes.waiting import foreign_key, prefix_of, wait_for_change
 from kvstore.client.resource import opening
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.runtime import Condition as Signal
@@ -62,6 +65,9 @@ LOOK_AHEAD: Final = 16
 """How many jobs a claim reads past the last claimed one, since other workers may take some."""
 ATTEMPTS: Final = 3
 """How many times a write is tried if its responses keep getting lost."""
+_END: Final = 10**15
+"""A number that no job reaches. Its leading zeros keep keys such as ``jobs/01`` out of a range."""
+_HEAD: Final = re.compile(rb"(\d+) (\d+)")
 _JITTER: Final = random.SystemRandom()
 
 
@@ -165,6 +171,11 @@ class AsyncQueue[V]:
     def _key(self, kind: bytes, number: int) -> bytes:
         return b"%s%s/%020d" % (self._prefix, kind, number)
 
+    def _numbered(self, kind: bytes, entries: list[Entry[bytes]]) -> list[Entry[bytes]]:
+        """Leave out the keys that merely sort between ours, such as ``jobs/NUMBER/result``."""
+        ours = re.compile(rb"%s%s/\d{20}" % (re.escape(self._prefix), kind))
+        return [entry for entry in entries if ours.fullmatch(entry.key)]
+
     async def put(self, payload: V, *, id: Data | None = None) -> int:  # noqa: A002
         """Add a job and return its number. With an `id` that was used before, add nothing."""
         if id is not None and not encode(id, "job's id"):
@@ -194,28 +205,37 @@ class AsyncQueue[V]:
         backoff_s = 0.0
         while True:
             number = self._next_number
-            conditions = [Key(self._count).version == number, *(Key(key).missing for key in ids)]
-            writes = [Put(self._count), Put(self._key(b"jobs", number), data)]
+            job = self._key(b"jobs", number)
+            counter = Key(self._count)
+            conditions = [counter.version == number, *(Key(key).missing for key in (job, *ids))]
+            if number:  # the key may have been replaced since this object last read it
+                conditions += [counter.value == b"", counter.lease == 0]
+            writes = [Put(self._count), Put(job, data)]
             writes += [Put(key, b"%d" % number) for key in ids]
             entries, unknown = await _write_once(
-                client, conditions, writes, (self._count, *ids), partial(_is_free, number)
+                client, conditions, writes, (self._count, job, *ids), partial(_is_free, number)
             )
             if entries is None:
                 self._next_number = number + 1
                 return number
-            count, *earlier = entries
-            self._next_number = count.version if count else 0
-            if earlier and earlier[0]:
-                return int(earlier[0].value)
+            count, occupant, *earlier = entries
             if unknown and not ids:  # the job with this number may be this caller's
                 raise unknown
+            self._next_number = next_number = _next_number(count)
+            if earlier and (used := earlier[0]):
+                if not used.value.isdigit() or int(used.value) >= next_number:
+                    raise foreign_key(used.key, "queue")
+                return int(used.value)
+            if occupant and next_number == number:
+                raise foreign_key(occupant.key, "queue")
             await client._connection.sleep(_JITTER.uniform(0, backoff_s))
             backoff_s = min(2 * backoff_s or FIRST_BACKOFF_S, MAX_BACKOFF_S)
 
     async def count(self) -> int:
         """Return the number of jobs that are not complete."""
-        numbered = self._prefix + b"jobs/0"
-        return (await self._client.get(numbered, prefix=True, count_only=True)).count
+        first = self._key(b"jobs", 0)
+        end = self._key(b"jobs", _END)
+        return (await self._client.get(first, range_end=end, count_only=True)).count
 
     @opening
     async def claim(self, *, timeout_s: float | None = None) -> AsyncJob[V]:
@@ -262,14 +282,13 @@ class AsyncQueue[V]:
         while True:
             bounds = await self._client.txn(then=[Get(self._head), Get(self._count)])
             head, count = bounds.results
-            oldest, next_unclaimed = map(int, head.value.split()) if head else (0, 0)
-            jobs, free = await self._read(oldest, next_unclaimed, count.version if count else 0)
+            jobs, free = await self._read(*_bounds(head), _next_number(count))
             if not free:
                 return None, bounds.revision
             async with contextlib.AsyncExitStack() as undo:
                 lease = await undo.enter_async_context(self._client.lease(self._ttl))
                 for entry in free:
-                    if job := await self._claim(entry, lease, _number(jobs[0]), next_unclaimed):
+                    if job := await self._claim(entry, lease, _number(jobs[0]), head):
                         undo.pop_all()
                         return job, 0
 
@@ -288,25 +307,30 @@ class AsyncQueue[V]:
                 for kind in (b"jobs", b"claims")
             ]
             jobs, claims = (await self._client.txn(then=ranges)).results
-            claimed = set(map(_number, claims))
+            jobs = self._numbered(b"jobs", jobs)
+            claimed = set(map(_number, self._numbered(b"claims", claims)))
             free = [entry for entry in jobs if _number(entry) not in claimed]
             if free or next_unclaimed + ahead >= count:
                 return jobs, free
             ahead *= 4
 
     async def _claim(
-        self, entry: Entry[bytes], lease: AsyncLease, oldest: int, next_unclaimed: int
+        self, entry: Entry[bytes], lease: AsyncLease, oldest: int, head: Entry[bytes] | None
     ) -> AsyncJob[V] | None:
         job = AsyncJob(self, lease, _number(entry))
-        head = b"%d %d" % (oldest, max(next_unclaimed, job.number + 1))
+        _, next_unclaimed = _bounds(head)
         steps: list[Operation[Any]] = [
             Get(entry.key),
             Put(entry.key, ignore_value=True),
             Put(job.key, lease=lease),
-            Put(self._head, head),
+            Put(self._head, b"%d %d" % (oldest, max(next_unclaimed, job.number + 1))),
         ]
-        unchanged = Key(entry.key).create_revision == entry.create_revision
-        if not (result := await self._client.txn(unchanged, Key(job.key).missing, then=steps)):
+        conditions = (
+            Key(entry.key).create_revision == entry.create_revision,
+            Key(job.key).missing,
+            Key(self._head).create_revision == (head.create_revision if head else 0),
+        )
+        if not (result := await self._client.txn(*conditions, then=steps)):
             return None
         stored = result.results[0]
         job.revision = result.revision
@@ -320,8 +344,23 @@ def _number(entry: Entry[bytes]) -> int:
     return int(entry.key.rpartition(b"/")[2])
 
 
-def _is_free(number: int, count: Entry[bytes] | None, *ids: Entry[bytes] | None) -> bool:
-    return (count.version if count else 0) == number and not any(ids)
+def _next_number(count: Entry[bytes] | None) -> int:
+    if count and (count.value or count.lease):
+        raise foreign_key(count.key, "queue")
+    return count.version if count else 0
+
+
+def _bounds(head: Entry[bytes] | None) -> tuple[int, int]:
+    """Return the numbers of the oldest unfinished job, and of the one after the last claimed."""
+    if head is None:
+        return 0, 0
+    if not (numbers := _HEAD.fullmatch(head.value)):
+        raise foreign_key(head.key, "queue")
+    return int(numbers[1]), int(numbers[2])
+
+
+def _is_free(number: int, count: Entry[bytes] | None, *new_keys: Entry[bytes] | None) -> bool:
+    return (count.version if count else 0) == number and not any(new_keys)
 
 
 async def _write_once(

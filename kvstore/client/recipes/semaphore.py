@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING
 
 from kvstore.client.errors import Unavailable
 from kvstore.client.lease import AsyncLease
-from kvstore.client.lock import AsyncLock
-from kvstore.client.recipes.waiting import prefix_of, require_count, wait_for_change
+from kvstore.client.lock import AsyncLock, is_contender
+from kvstore.client.recipes.waiting import foreign_key, prefix_of, require_count, wait_for_change
 from kvstore.client.retries import MAX_PAUSE_S
 from kvstore.client.values import Data, prefix_end
 from kvstore.system.clock import monotonic
@@ -54,8 +54,8 @@ class AsyncPermit(AsyncLock):
             limit=limit + 1,
         )
         for other in older.kvs:
-            if not other.value.isdigit():
-                raise ValueError(f"{other.key!r} belongs to no semaphore: use another name")
+            if not (is_contender(other, self._name) and other.value.isdigit()):
+                raise foreign_key(other.key, "semaphore")
             if other.value != value:
                 theirs = other.value[:20].decode(errors="replace")
                 raise ValueError(f"{other.key!r} has the limit {theirs}, not {limit}")

@@ -1,4 +1,4 @@
-"""How recipes wait: on a watch, until a deadline or the loss of a lease."""
+"""What recipes share: checks, and waiting on a watch until a deadline or the loss of a lease."""
 
 from __future__ import annotations
 
@@ -23,6 +23,11 @@ def prefix_of(name: Data) -> bytes:
     if not encode(name, "name"):
         raise ValueError("the name must not be empty")
     return encode(name) + b"/"
+
+
+def foreign_key(key: bytes, recipe: str) -> ValueError:
+    """Return the error for a key that is in a recipe's way, and that no such recipe wrote."""
+    return ValueError(f"{key!r} belongs to no {recipe} of this name: use another name")
 
 
 def require_count(what: str, count: int) -> None:
