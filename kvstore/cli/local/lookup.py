@@ -12,8 +12,9 @@ import os
 import shlex
 import signal
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -28,7 +29,7 @@ from kvstore.cli.local.fault_socket import (
     listener_pid,
     send_request,
 )
-from kvstore.cli.local.options_file import is_locked
+from kvstore.cli.local.options_file import is_locked, stored_flags
 
 DEFAULT_ROOT: Final = Path(".kvstore")
 DEFAULT_DATA_DIR: Final = DEFAULT_ROOT / "local"
@@ -73,16 +74,25 @@ def find_cluster(given: Path | None, defaults: Sequence[Path] = DEFAULTS) -> Pat
             if named and not given:
                 _require_same_project(named)
             return running
+    start = _advise_start([[named]] if named else default_directories(defaults))
     if named and not given:
         raise NoCluster(
-            f"no cluster runs in {named}, which {DIRECTORY_VARIABLE} names. To reach another one,"
-            " unset that variable"
+            f"no cluster runs in {named}, which {DIRECTORY_VARIABLE} names. {start}. To reach a"
+            " cluster in another directory, unset that variable"
         )
     searched = given or f"{DEFAULT_ROOT} of {Path.cwd()} or its parents"
     raise NoCluster(
-        f"no cluster runs in {searched}. Start one with kvstore local, or pass the --data-dir that"
-        " it printed"
+        f"no cluster runs in {searched}. {start}. To reach a cluster in another directory, pass the"
+        " --data-dir that its start printed"
     )
+
+
+def _advise_start(groups: Iterable[Sequence[Path]]) -> str:
+    """Name the command that starts the nearest stopped cluster, which refuses other options."""
+    for path in chain.from_iterable(groups):
+        if flags := stored_flags(path):
+            return f"To start the stopped one, run `kvstore local {flags}`"
+    return "To start a new one, run `kvstore local`"
 
 
 def _require_same_project(named: Path) -> None:

@@ -326,6 +326,13 @@ def _silence_problems(state: ClusterState) -> Iterator[Problem]:
             how = "" if error == REFUSED else "frozen, or "
             advice = f"Peers are still connected to {each}: it may be {how}cut off from here."
             advice += f" Check {its} client URL."
+        elif error == REFUSED and not answering(state):
+            # `fault heal` needs a running kvstore local, and nothing here shows whether one runs.
+            advice = (
+                f"Start {each}, or check {its} address. If a local cluster has stopped, run kvstore"
+                " local with the same options as before. If kvstore local still runs, use kvstore"
+                " fault heal."
+            )
         elif error == REFUSED:
             advice = f"Start {each} (in kvstore local: kvstore fault heal), or check {its} address."
         else:

@@ -13,7 +13,7 @@ import pytest
 from kvstore.cli.local import fault_socket, lookup
 from kvstore.cli.local.description import Description, Phase
 from kvstore.cli.local.directory import require_only_ephemeral_data
-from kvstore.cli.local.errors import LocalError
+from kvstore.cli.local.errors import LocalError, NoCluster
 from kvstore.cli.local.options_file import write_options
 from kvstore.cli.local.ports import HOST, base_port_of, reserve_free_ports
 from kvstore.cli.local_command import main
@@ -260,3 +260,22 @@ def test_a_start_after_the_data_was_removed_says_one_thing_in_each_line(project)
     assert project.shell(advice).returncode == 0
     with client_of(project.detach("--size=2")) as client:
         assert client.value("a") == "b"
+
+
+@pytest.mark.long
+def test_the_advice_after_a_stop_starts_the_same_cluster(project):
+    cluster = project.detach()
+    named = project.environment | {"KVSTORE_LOCAL_DIR": cluster["data_dir"]}
+    for words, environment in (("local --env", named), ("fault heal", project.environment)):
+        project.run("local", "--stop")
+        refusal = project.run(*words.split(), env=environment).stderr
+        start = refusal.split("`")[1]
+        assert project.shell(f"{start} --no-ui --detach", env=environment).returncode == 0
+        assert project.run(*words.split(), env=environment).returncode == 0
+    assert json.loads(project.run("local", "--json").stdout)["urls"] == cluster["urls"]
+
+
+def test_without_a_stopped_cluster_the_advice_is_a_new_one(tmp_path, monkeypatch):
+    monkeypatch.setenv("KVSTORE_LOCAL_DIR", str(tmp_path / "gone"))
+    with pytest.raises(NoCluster, match=r"a new one, run `kvstore local`.* unset that variable"):
+        lookup.find_cluster(None)

@@ -84,6 +84,18 @@ def test_only_a_member_without_a_process_is_to_be_started(error):
     assert ("Start it" in problem.text) == (error == "connection refused")
 
 
+@pytest.mark.parametrize("down", [2, 3])
+def test_kvstore_local_is_advised_only_if_no_member_answers(down):
+    state = cluster()
+    state.quorum = False
+    state.members[:down] = [
+        replace(member, serves=False, answers=False, error="connection refused")
+        for member in state.members[:down]
+    ]
+    (text,) = (problem.text for problem in problems_of(state) if problem.kind == "down")
+    assert ("run kvstore local" in text, "kvstore fault heal" in text) == (down == 3, True)
+
+
 def test_no_name_is_wrapped_at_its_hyphen():
     for length in range(60, 100):
         state = cluster(name=f"{'x' * length} etcd-member-one", lag=MAX_LAG + 1)
