@@ -123,7 +123,8 @@ class AsyncLock(AsyncKV, Resource):
         return self
 
     def _require_success(self) -> None:
-        if self._loss.is_news() and not self._connection.inherited:  # the parent keeps its lock
+        # A forked child has lost nothing. Only the lease still has the parent's connection there.
+        if self._loss.is_news() and not self.lease._connection.inherited:
             raise self._lost_error()
 
     async def _send(self, name: str, request: Any) -> Any:
