@@ -30,6 +30,7 @@ def test_a_grandchild_is_found_and_makes_its_parent_busy():
             os.killpg(shell.pid, signal.SIGKILL)
 
 
+@pytest.mark.skipif(not process_table.is_available(), reason="processes cannot be listed here")
 def test_a_process_that_has_ended_has_no_descendants():
     with subprocess.Popen(["true"]) as process:
         process.wait()

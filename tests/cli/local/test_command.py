@@ -179,6 +179,7 @@ def test_without_proc_the_children_of_a_command_end_with_it(project, kill, numbe
     wait_until(lambda: not runs(child), WAIT_S, "the child has ended")
 
 
+@pytest.mark.skipif(not process_table.is_available(), reason="processes cannot be listed here")
 def test_children_that_cannot_be_listed_cause_a_warning(monkeypatch, capfd):
     def fail(pid):
         raise OSError("no table")
