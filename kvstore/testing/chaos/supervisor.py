@@ -52,10 +52,12 @@ class _ProcessTree:
 
     def signal(self, number: int) -> None:
         """Signal all descendants, or where some cannot be tracked, the command's group."""
-        if not self._adopts:
+        pids = None
+        with contextlib.suppress(OSError):
+            pids = process_table.descendants(os.getpid()) if self._adopts else None
+        if pids is None:
             self._signal_group(number)
-            return
-        for pid in process_table.descendants(os.getpid()):
+        for pid in pids or ():
             with contextlib.suppress(OSError):
                 os.kill(pid, number)
 
