@@ -182,7 +182,7 @@ def test_the_command_that_fails_on_a_loss_leaves_out_the_faults_after_it():
     faults = [Fault("fail", [], 10, 15), Fault("cut-watch", [], 20, 20), Fault("delay", [], 30, 35)]
     steps = [(Step(number, each.name), each) for number, each in enumerate(faults, 1)]
     plan = SimpleNamespace(sweeps=False)
-    outcome = SimpleNamespace(steps=steps)
+    outcome = SimpleNamespace(steps=steps, further=[])
     assert _steps_option(plan, outcome, until=25) == {"steps": "fail@1,cut-watch@2"}
     assert _steps_option(plan, outcome) == {"steps": "fail@1,cut-watch@2,delay@3"}
 
