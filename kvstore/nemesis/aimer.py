@@ -29,6 +29,8 @@ _AT_ONCE_NS: Final = 90_000_000
 _LAST_TRY_S: Final = 0.6
 """A library may make its last attempt this long after its deadline."""
 _ON_KEYS: Final = ("Put", "DeleteRange", "Txn")
+_PROBES: Final = ("Status", "MemberList")
+"""Libraries call these after a fault, so a run with no other fault would not reach them."""
 
 
 @dataclass(slots=True, eq=False)
@@ -166,10 +168,11 @@ class Aimer:
         fault = Fault(step.name, [], now, now, f"at {kind}", effect=1)
         rule = Rule(step.name, frozenset(), b"", None, 1.0, 0, error=_error(attempt))
         shot = Shot(step, kind, fault, attempt, self.seen[kind].successes, rule)
+        shot.is_settled = attempt.method in _PROBES
         self.shots.append(shot)
         self._earlier[kind, step.name].append(shot)
         # A second put leaves the same value. A second Txn, delete or grant has another result.
-        if step.name == FAIL or attempt.method == "Put":
+        if not shot.is_settled and (step.name == FAIL or attempt.method == "Put"):
             self._open.append(shot)
         if _lasts(shot):
             self._lasting.append(shot)

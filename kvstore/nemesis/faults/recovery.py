@@ -91,3 +91,4 @@ after_cut = _with_failing_recovery(
 after_expiry = _with_failing_recovery(basic.expire_lease, "LeaseGrant")
 after_logout = _with_failing_recovery(basic.expire_tokens, "Authenticate")
 after_release = _with_failing_recovery(basic.fail_release, "")
+KINDS: Final = (fail_reload, after_cut, after_expiry, after_logout, after_release)

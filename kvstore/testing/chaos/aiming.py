@@ -11,6 +11,7 @@ from kvstore.nemesis.progress import Progress
 from kvstore.nemesis.steps import AIMED
 from kvstore.testing.chaos.outcome import Outcome
 from kvstore.testing.chaos.plan import Plan
+from kvstore.testing.chaos.processes import CHECK
 
 _QUIET_NS: Final = NS_PER_S
 """How long after its last hit a failure counts as over. A library retries sooner."""
@@ -29,7 +30,13 @@ class Aiming:
         faults = [name for name in AIMED if name in plan.faults and plan.steps is None]
         steps = [step for step in plan.steps or () if step.call]
         self._aimer = Aimer(
-            plan.kinds, now, self._on_shot, faults=faults, spared=plan.spared, steps=steps
+            plan.kinds,
+            now,
+            self._on_shot,
+            faults=faults,
+            spared=plan.spared,
+            steps=steps,
+            examiner=CHECK,
         )
         if (faults or steps or plan.is_further) and not plan.kubernetes:
             outcome.aimer = self._aimer

@@ -128,11 +128,12 @@ class Control:
 
 def cannot_repeat(control: Outcome, directory: Path) -> str:
     """Return why a run says nothing about the program, if its control run has failed."""
-    why = control.untested or "the program failed"
+    who = "check" if control.has_failed_check else "program"
+    why = control.untested or f"the {who} failed"
     return (
-        f"the verdict needed a control run without faults, but there {why}. The program must be"
-        f" able to start again on an empty cluster, so let --setup remove any files that it"
-        f" leaves; its logs are in {directory}"
+        f"the verdict needed a control run without faults, but there {why}. Either it always does,"
+        " or files from an earlier run are in the way: the program must be able to start again, so"
+        f" let --setup remove them. The logs are in {directory}"
     )
 
 

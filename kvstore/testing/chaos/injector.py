@@ -70,7 +70,8 @@ class Injector:
         plan = self._plan
         over = self._nemesis.stop
         catalogue = self._plan.catalogue
-        progress.phase("injecting faults", None if plan.steps else plan.seconds or None)
+        if plan.steps is None or plan.steps:
+            progress.phase("injecting faults", None if plan.steps else plan.seconds or None)
         self._end = end
         latest_end = end + plan.seconds
         names = [k.name for k in self._nemesis.available(catalogue[n] for n in plan.faults)]
@@ -110,10 +111,12 @@ class Injector:
                     self._outcome.steps.append((each.step, record))
 
     async def _await_need(self, name: str) -> None:
-        """Let the only fault of a run wait until the program has something that it can hit."""
+        """Let the only fault of a run wait until the program holds something that it can hit."""
         plan = self._plan
         end = time.monotonic() + plan.timeout_s
-        while len(plan.steps or ()) == 1 and plan.catalogue[name].lacking(self._activity):
+        kind = plan.catalogue[name]
+        may_wait = len(plan.steps or ()) == 1 and kind.needs in schedule.HELD
+        while may_wait and kind.lacking(self._activity):
             if self._nemesis.stop.is_set() or time.monotonic() > end:
                 return
             await asyncio.sleep(_POLL_S)

@@ -124,6 +124,8 @@ def _advice(plan: Plan, outcome: Outcome, verdict: Verdict) -> Iterator[str]:
             f"A process has {plan.patience_s:g} s to answer an incident. If yours waits longer on"
             f" purpose, raise --patience; if it need not answer, {remedy}."
         )
+    if outcome.has_failed_check and plan.service and not outcome.untested:
+        yield "If the program is a job that had not finished, omit --service and raise --timeout."
     if verdict.failure and not outcome.untested:
         yield from _advice_on_exit(plan, outcome)
     if (

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from kvstore.cluster.proxies.rpcs.activity import Activity, Need
 from kvstore.nemesis.catalogue import FAULTS, FOR_CONTROLLERS, IN_FRONT
+from kvstore.nemesis.faults import recovery
 from kvstore.nemesis.kind import Kind
 from kvstore.nemesis.steps import Step, timed
 
@@ -34,7 +35,7 @@ FIRST: Final = (
 )
 """The default faults that find the most bugs, which run first. Of the member faults, only `kill`
 often finds one. `cut-watch` precedes `compact-watch`, which can end a watch permanently."""
-_HELD: Final = (Need.WATCH, Need.LEASE, Need.LOGIN)
+HELD: Final = (Need.WATCH, Need.LEASE, Need.LEASED_KEY, Need.LOGIN)
 """What a program holds, and can lose for good."""
 
 
@@ -98,9 +99,9 @@ def chosen(all_steps: Iterable[Timed], wanted: Sequence[Step]) -> list[Timed]:
 def lasting(names: Sequence[str], activity: Activity) -> list[str]:
     """Return the faults that can take away what the program holds, the likeliest to do so first."""
     kinds = (FAULTS[name] for name in dict.fromkeys([*FIRST, *names]) if name in names)
-    usable = (kind for kind in kinds if kind.needs in _HELD and not kind.lacking(activity))
-    # Each plain fault comes before any that also fails the recovery, which has no method.
-    return [kind.name for kind in sorted(usable, key=lambda kind: kind.method is None)]
+    usable = (kind for kind in kinds if kind.needs in HELD and not kind.lacking(activity))
+    # Each plain fault comes before any that also fails the recovery from it.
+    return [kind.name for kind in sorted(usable, key=lambda kind: kind in recovery.KINDS)]
 
 
 def closing(names: Sequence[str], catalogue: Catalogue) -> list[Kind]:

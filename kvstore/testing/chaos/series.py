@@ -82,6 +82,8 @@ class _Series:
             self._tried.add(steps)
             further = self._run(replace(self._plan, steps=steps, is_further=True))
             if further.verdict.validity is not Validity.VALID and not further.outcome.gave_up:
+                if further.outcome.interrupted:
+                    further.outcome.notes.append("The earlier runs had found no failure.")
                 return further
             first.outcome.further.append(further.outcome)
         return self._with_totals(first)
@@ -157,17 +159,20 @@ class _Series:
         outcome = first.outcome
         if self._runs > 1:
             shown = first.plan.directory
-            outcome.notes.append(f"There were {self._runs} runs. The report is on that in {shown}.")
-        left = {f"{c.step.name} at {c.kind}": c.alone for c in self._unjudged()}
+            outcome.notes.append(f"Of {self._runs} runs, the report shows the one in {shown}.")
+        cells = sorted(self._unjudged(), key=lambda cell: cell.alone in self._tried)
+        left = {f"{cell.step.name} at {cell.kind}": cell.alone for cell in cells}
         left |= {step.name: (step,) for step in self._lasting if (step,) not in self._tried}
         if left:
             names = list(left)
             more = f"; and {count(len(names) - _MAX_NAMED, 'other')}" if names[_MAX_NAMED:] else ""
-            outcome.notes.append(
-                f"No run ended with these faults, so a later one may have hidden their damage:"
-                f" {'; '.join(names[:_MAX_NAMED])}{more}. To test the first alone, pass"
-                f" --steps={spell(left[names[0]])}."
+            note = (
+                "No run ended with these faults, so a later one may have hidden their damage:"
+                f" {'; '.join(names[:_MAX_NAMED])}{more}."
             )
+            if (steps := left[names[0]]) not in self._tried:  # else its call needs other faults
+                note += f" To try the first alone, pass --steps={spell(steps)}."
+            outcome.notes.append(note)
         if not self._ledger.cells:
             return first
         outcome.coverage = self._table()

@@ -56,7 +56,7 @@ def test_no_time_is_spent_on_faults_that_a_reader_cannot_feel(tmp_path):
         tmp_path, *QUICK, "--seconds=12", "--service", "--check=etcdctl get a", *reader
     )
     assert code == 0, output
-    progress, _, verdict = output.partition("Valid: ")
+    progress, _, verdict = output.partition("writing the report")
     for name in ("expire-lease", "silence-watch", "lose-answer"):
         assert name not in progress
         assert name in verdict

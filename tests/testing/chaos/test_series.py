@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from kvstore.cli.chaos import program_options
 from tests.harness.chaos import chaos_here
 
 pytestmark = pytest.mark.long
@@ -66,6 +67,18 @@ def test_the_last_call_is_hit_even_if_the_library_retries_it(tmp_path, end):
     assert (code, "it was gone" in output) == (1, True), output
 
 
+def test_the_cause_is_shown_among_many_writes_and_failed_reads(tmp_path):
+    program = """
+for _ in range(20):
+    retry(etcd.update, "count", lambda old: str(int(old or 0) + 1))
+assert retry(etcd.value, "count") == "20", "count is wrong"
+"""
+    code, output = run(tmp_path, program)
+    rows = output.partition('The output names "count".')[2].partition("report: ")[0]
+    assert (code, "but applied as revision" in rows) == (1, True), output
+    assert rows.count("\n") <= 8
+
+
 def test_a_program_that_gives_up_at_its_first_call_passes_and_misses_are_named(tmp_path):
     program = """
 assert etcd.compare_and_swap("started", None, "yes")
@@ -80,7 +93,7 @@ if not os.path.exists(once := sys.argv[1]):
     command = ("--", sys.executable, "-c", START + program, tmp_path / "once")
     code, output = chaos_here(tmp_path / "out", *ON_CALLS, *command)
     assert (code, output.count("and so gave up at its start")) == (0, 2), output
-    assert "It made 3 kinds of calls, and faults hit 3." in output
+    assert 'It made 3 kinds of calls, and faults hit 2. Not hit: Put "greeting" (lose' in output
 
 
 def test_a_program_that_exits_at_a_later_call_is_blamed(tmp_path):
@@ -113,7 +126,8 @@ os.mkdir({str(tmp_path / "result")!r})
         ('mine = retry(etcd.compare_and_swap, "owner", None, "me")', 1),
     ],
 )
-def test_the_start_of_a_service_is_hit_and_it_may_exit_there(tmp_path, claim, code):
+def test_the_start_of_a_service_is_hit_and_it_may_exit_there(tmp_path, monkeypatch, claim, code):
+    monkeypatch.setattr(program_options, "SECONDS", 3)
     program = f"""
 mine = True
 etcd.value("config")
@@ -123,10 +137,10 @@ while True:
     work()
 """
     check = "--check=etcdctl get serves | grep True"
-    options = (*ON_CALLS, "--service", check, "--seconds=25")
+    options = (*ON_CALLS, "--service", check)
     got, output = run(tmp_path, program, *options)
     assert (got, "run 2, on a new cluster" in output) == (code, True), output
-    assert code or "It made 4 kinds of calls, and faults hit 4." in output
+    assert code or "It made 4 kinds of calls, and faults hit 4." in output, output
 
 
 def test_a_lease_is_expired_in_a_run_of_its_own(tmp_path):

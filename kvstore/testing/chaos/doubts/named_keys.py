@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Sequence
+from enum import IntEnum, auto
 from typing import Final, NamedTuple
 
 from kvstore.cluster.recording import sentences
@@ -14,8 +15,17 @@ from kvstore.text.words import count, printable, quoted
 
 MAX_KEYS: Final = 2
 MAX_FAULTS: Final = 3
-"""How many of the last failed calls are shown for a key that has too many calls to show all."""
+"""How many of the calls that faults hit are shown for a key that has too many calls to show all."""
 _ALL_UP_TO: Final = 8
+
+
+class _Harm(IntEnum):
+    """What a fault did to a call. The later ones explain more failures."""
+
+    NONE = 0
+    FAILED_READ = auto()
+    FAILED_WRITE = auto()
+    APPLIED_WRITE = auto()
 
 
 class _Row(NamedTuple):
@@ -23,7 +33,7 @@ class _Row(NamedTuple):
 
     time: int
     text: str
-    is_faulty: bool = False
+    harm: _Harm
 
 
 class NamedKeys:
@@ -44,7 +54,7 @@ class NamedKeys:
         named = (_named(line, known) for line in reversed(output))
         self.keys = next(filter(None, named), [])[:MAX_KEYS]
         self._rows = {key: sorted(self._rows_of(key)) for key in self.keys}
-        self.has_faults = any(row.is_faulty for rows in self._rows.values() for row in rows)
+        self.has_faults = any(row.harm for rows in self._rows.values() for row in rows)
 
     def lines(self) -> Iterator[str]:
         for key, rows in self._rows.items():
@@ -52,22 +62,32 @@ class NamedKeys:
             omitted = len(rows) - len(shown)
             more = f", without {count(omitted, 'other')}" if omitted else ""
             yield f"The output names {quoted(key)}. These are its writes and failed reads{more}:"
-            yield from (f"  {row.time / NS_PER_S:7.2f} s  {row.text}" for row in shown)
+            for row in shown:
+                yield f"  {row.time / NS_PER_S:7.2f} s  {row.text}".replace("\n", "\\n")
 
     def _rows_of(self, key: bytes) -> Iterator[_Row]:
-        previous: Call | None = None
+        has_failed = set[str]()  # the retries of these callers' reads get no row
         for who, call in self._calls:
-            is_faulty = call.failed and bool(self._run.causes.of_call(call, call.end))
-            reads = call.only_reads and any(each.span.covers(key) for each in call.operations())
-            is_retry = reads and previous is not None and previous.request == call.request
-            if key in self._effects.of(call) or (reads and is_faulty and not is_retry):
-                text = sentences.describe(call, write=self._effects.unanswered.get(call))
-                yield _Row(call.end, f"{who}: {text}".replace("\n", "\\n"), is_faulty)
-            previous = call if is_faulty else None
+            is_hit = bool(call.hits or (call.failed and self._run.causes.of_call(call, call.end)))
+            if key in self._effects.of(call):
+                is_applied = self._effects.was_applied(call)
+                harm = _Harm.APPLIED_WRITE if is_applied else _Harm.FAILED_WRITE
+                yield self._row(who, call, harm if is_hit else _Harm.NONE)
+            elif call.only_reads and any(each.span.covers(key) for each in call.operations()):
+                if not call.failed:
+                    has_failed.discard(who)
+                elif is_hit and who not in has_failed:
+                    has_failed.add(who)
+                    yield self._row(who, call, _Harm.FAILED_READ)
         for version in self._run.history.versions.get(key, ()):
             if version.call is None:
                 text = f"{version.writer} {sentences.changed(version.change)}"
-                yield _Row(version.change.time, text.replace("\n", "\\n"), version.expired)
+                harm = _Harm.APPLIED_WRITE if version.expired else _Harm.NONE
+                yield _Row(version.change.time, text, harm)
+
+    def _row(self, who: str, call: Call, harm: _Harm) -> _Row:
+        text = sentences.describe(call, write=self._effects.unanswered.get(call))
+        return _Row(call.end, f"{who}: {text}", harm)
 
 
 def _named(line: str, known: dict[str, bytes]) -> list[bytes]:
@@ -78,9 +98,10 @@ def _named(line: str, known: dict[str, bytes]) -> list[bytes]:
 
 
 def _choose(rows: Sequence[_Row]) -> Sequence[_Row]:
-    """Return the last faults, each with the call that followed it, and the last write."""
+    """Return the gravest and latest faults, each with the row after it, and the last row."""
     if len(rows) <= _ALL_UP_TO:
         return rows
-    faulty = [index for index, row in enumerate(rows) if row.is_faulty][-MAX_FAULTS:]
+    ranked = sorted((row.harm, index) for index, row in enumerate(rows) if row.harm)
+    faulty = [index for _, index in ranked[-MAX_FAULTS:]]
     shown = {len(rows) - 1, *faulty, *(index + 1 for index in faulty)}
     return [row for index, row in enumerate(rows) if index in shown]
