@@ -1,6 +1,6 @@
 """The further runs of a test's first seed, which aim faults at each kind of call.
 
-They follow the rule of ``kvstore chaos``, without its limit on time. The first has no fault, and
+They follow the rule of ``kvstore chaos``. The first has no fault, and
 only shows the kinds. So all have explicit steps, and replay like any other run.
 """
 
@@ -12,7 +12,10 @@ from kvstore.testing.checks.giving_up import gives_up
 from kvstore.testing.simulation.trial import Outcome, Plan, Test
 from kvstore.text.words import count
 
-MAX_RUNS: Final = 25
+MIN_RUNS: Final = 8
+MAX_RUNS: Final = 40
+SHARE: Final = 0.25
+"""The limit on the runs is this share of the test's seeds, between `MIN_RUNS` and `MAX_RUNS`."""
 
 
 class AimedRuns:
@@ -29,9 +32,10 @@ class AimedRuns:
         self._tried: set[Steps] = set()
         self.in_doubt: Outcome | None = None
 
-    def first_failure(self) -> Outcome | None:
+    def first_failure(self, seeds: float) -> Outcome | None:
+        limit = min(max(MIN_RUNS, SHARE * seeds), MAX_RUNS)
         steps: Steps | None = ()
-        while steps is not None and len(self._tried) < MAX_RUNS:
+        while steps is not None and len(self._tried) < limit:
             self._tried.add(steps)
             outcome = self._test.run(Plan(self._seed, frozenset(steps)), kinds=self._ledger.kinds)
             if outcome.error is not None and not _gave_up(outcome):
@@ -50,7 +54,10 @@ class AimedRuns:
 
     def summary(self) -> str:
         runs = count(len(self._tried), "more run")
-        return f"aimed faults: {runs} of seed {self._seed}. {self._ledger.summary()}"
+        text = f"aimed faults: {runs} of seed {self._seed}. {self._ledger.summary()}"
+        if left := [cell for cell in self._ledger.unjudged() if cell.alone not in self._tried]:
+            text += f" With more seeds, {count(len(left), 'other fault')} would come alone too."
+        return text
 
 
 def _gave_up(outcome: Outcome) -> bool:

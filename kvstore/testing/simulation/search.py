@@ -219,7 +219,7 @@ class _Search:
                 if result.error:
                     return result
                 tally.add(result)
-                if isinstance(seeds, int) and (failed := self._aim(result)):
+                if isinstance(seeds, int) and (failed := self._aim(result, target)):
                     return Result.of(failed)
                 untouched = untouched + 1 if result.untouched else 0
                 limit = MAX_UNTOUCHED if isinstance(seeds, int) else 1
@@ -235,13 +235,13 @@ class _Search:
                 self._progress.show(f"{tally.passed:,}{of_target} seeds passed")
         return None
 
-    def _aim(self, passed: Result) -> Outcome | None:
+    def _aim(self, passed: Result, seeds: float) -> Outcome | None:
         """Aim faults at each kind of call, with the first seed whose chaos has such faults."""
         if self._aimed or not passed.aimable:
             return None
         self._progress.show(f"aiming faults at the calls of seed {passed.seed}")
         self._aimed = AimedRuns(self._test, passed.seed, passed.aimable)
-        return self._aimed.first_failure()
+        return self._aimed.first_failure(seeds)
 
     def _outcome(self, result: Result) -> Outcome:
         return result.outcome or self._test.run(Plan(result.seed))
