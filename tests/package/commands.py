@@ -110,7 +110,7 @@ def inject_faults(user: Environment) -> None:
     faults = "--seconds=2 --fault-seconds=0.5 --pause-seconds=0.5 --faults=kill"
     user.run(f"kvstore chaos --seed=1 {faults} --workloads=register --out=run", *VALID_OR_UNKNOWN)
     assert "linearizable" in (user.home / "run/report.html").read_text()
-    program = f"--loop --out=program -- kvstore put {PATIENT} a 1"
+    program = f"--out=program -- sh -c 'kvstore get {PATIENT} a && kvstore put {PATIENT} a 1'"
     assert "lose-answer" in user.run(f"kvstore chaos --size=1 --faults=lose-answer {program}", 1)
 
 
