@@ -50,7 +50,8 @@ def add(parser: argparse.ArgumentParser) -> None:
         help=f"how long to inject faults (default: at least {SECONDS} for a program,"
         f" {KUBERNETES_S} with --kubernetes, and {SERVER_S} for a server test, which then goes on"
         " until it has done the work that it owes). A server test gives half of the time to"
-        " episodes, unless you pass --faults or --workloads",
+        " episodes, unless you pass --faults or --workloads. A program's further runs get as"
+        " much time again",
     )
     parser.add_argument(
         "--size",

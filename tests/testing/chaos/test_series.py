@@ -79,7 +79,7 @@ assert retry(etcd.value, "count") == "20", "count is wrong"
     assert rows.count("\n") <= 8
 
 
-def test_a_program_that_gives_up_at_its_first_call_passes_and_misses_are_named(tmp_path):
+def test_a_program_that_gives_up_at_its_first_call_passes_and_a_miss_is_named(tmp_path):
     program = """
 assert etcd.compare_and_swap("started", None, "yes")
 work()

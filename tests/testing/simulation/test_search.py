@@ -86,7 +86,7 @@ def test_a_pass_says_what_was_tried_and_achieved():
         r"calls: (\d+) succeeded, (\d+) failed; writes: (\d+); locks .* (\d+)", text
     )
     assert all(map(int, numbers.groups()))
-    assert text.endswith("no call succeeded in: confused\nfindings: none")
+    assert "no call succeeded in: confused\nfindings: none\naimed faults: " in text
 
 
 @pytest.mark.medium
