@@ -91,10 +91,10 @@ if not os.path.exists(once := sys.argv[1]):
         pass
 """
     command = ("--", sys.executable, "-c", START + program, tmp_path / "once")
-    code, output = chaos_here(tmp_path / "out", *ON_CALLS, *command)
+    only_aimed = "--pause-seconds=300"  # a timed fault could take the greeting first
+    code, output = chaos_here(tmp_path / "out", *ON_CALLS, only_aimed, *command)
     assert (code, output.count("and so gave up at its start")) == (0, 2), output
-    # A timed fault may have refused the greeting before an aimed one could.
-    assert re.search(r'faults hit 2\. Not hit: Put "greeting" \((fail, )?lose-answer\)', output)
+    assert 'It made 3 kinds of calls, and faults hit 2. Not hit: Put "greeting" (lose' in output
 
 
 def test_a_program_that_exits_at_a_later_call_is_blamed(tmp_path):
