@@ -67,7 +67,7 @@ async def find_key(
 ) -> tuple[kv_pb2.KeyValue | None, int]:
     """Return the oldest (ASCEND) or newest (DESCEND) key under a name, and the read's revision.
 
-    A contender waits for every older key, whoever wrote it, so that it agrees with etcd's.
+    A contender waits for every older key, even another program's, as etcd's contenders do.
     """
     response = await AsyncKV(connection).get(
         encode(name) + b"/", prefix=True, sort_target="CREATE", sort_order=order, limit=1, **fields

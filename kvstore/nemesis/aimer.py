@@ -55,7 +55,7 @@ class Shot:
 
 @dataclass(slots=True)
 class Seen:
-    """What a run has shown of one kind of call.
+    """The facts about one kind of call in a run.
 
     Attributes:
         first, last: for each fault that can hit the kind, the steps that aim at those calls.

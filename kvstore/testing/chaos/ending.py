@@ -20,7 +20,7 @@ _STABLE_POLL_S: Final = 0.2
 
 
 async def wait_for_exits(run: Run, seconds: float, *, is_reference: bool = False) -> None:
-    """Wait for a program that is no service. Raises Untested in a reference."""
+    """Wait for a program that must exit. Raises Untested in a reference."""
     run.progress.phase("waiting for the program to exit", seconds)
     await run.wait(seconds)
     if not run.over.is_set() and is_reference:

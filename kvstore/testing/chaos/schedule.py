@@ -36,7 +36,7 @@ FIRST: Final = (
 """The default faults that find the most bugs, which run first. Of the member faults, only `kill`
 often finds one. `cut-watch` precedes `compact-watch`, which can end a watch permanently."""
 HELD: Final = (Need.WATCH, Need.LEASE, Need.LEASED_KEY, Need.LOGIN)
-"""What a program holds, and can lose for good."""
+"""The things that a program holds, which a fault can take away permanently."""
 
 
 class Timed(NamedTuple):

@@ -1,6 +1,6 @@
-"""Recognises a process that ends because its first call has failed. That is no bug.
+"""Recognises a process that ends because its first call has failed. That is not a bug.
 
-Such a process has done nothing yet, and says so. Whoever started it can start it again.
+Such a process has completed no work and has reported its failure, so it can be started again.
 """
 
 from collections.abc import Sequence

@@ -20,7 +20,7 @@ _ALL_UP_TO: Final = 8
 
 
 class _Harm(IntEnum):
-    """What a fault did to a call. The later ones explain more failures."""
+    """The effect of a fault on a call. A higher value is more likely to explain a failure."""
 
     NONE = 0
     FAILED_READ = auto()
