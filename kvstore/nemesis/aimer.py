@@ -12,11 +12,12 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore.cluster.proxies.rpcs import reads, summaries
+from kvstore.api import summaries
+from kvstore.api.operations import Action, Operation
+from kvstore.cluster.proxies.rpcs import reads
 from kvstore.cluster.proxies.rpcs.attempts import Attempt
 from kvstore.cluster.proxies.rpcs.rules import METHODS, WRITES, Rule
 from kvstore.cluster.recording.call_kinds import CallKind, CallKinds, narrow_kind
-from kvstore.cluster.recording.calls import Action, Operation
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.nemesis.steps import FAIL, LOSE_ANSWER, Step
 

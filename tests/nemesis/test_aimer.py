@@ -5,7 +5,7 @@ import uuid
 
 import pytest
 
-from kvstore.cluster.proxies.rpcs import summaries
+from kvstore.api import summaries
 from kvstore.cluster.proxies.rpcs.attempts import Attempt
 from kvstore.cluster.recording import call_kinds
 from kvstore.cluster.recording.call_kinds import CallKinds, narrow_kind

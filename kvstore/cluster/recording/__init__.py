@@ -1,7 +1,7 @@
 """The recording of a program's run under faults, in chaos and in the simulation alike.
 
 records       faults and samples, which runs that test the server have too
-calls         one call, with its operations, watches and renewals
+calls         one call, with its request (`api.operations`), watches and renewals
 requests      the verb and the resource in a request to kube-apiserver
 run           the `Recording`: processes, the store's events and the faults
 recorder      collects the recording, within a bound

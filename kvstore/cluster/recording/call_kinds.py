@@ -13,8 +13,8 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from kvstore.cluster.recording.calls import READS, Action, Operation, Txn
-from kvstore.cluster.recording.key_history import key_shape
+from kvstore.api.operations import READS, Action, Operation, Txn
+from kvstore.text.key_shapes import key_shape
 from kvstore.text.words import quoted
 
 ANY: Final = b"*"

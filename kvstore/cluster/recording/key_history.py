@@ -4,7 +4,6 @@ The events say what happened, and the revision in a call's response says who did
 that no call deleted was deleted when its lease ended.
 """
 
-import re
 from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
@@ -24,8 +23,6 @@ from kvstore.cluster.recording.unanswered import (
 from kvstore.text.words import quoted
 
 UNKNOWN: Final = "(unknown)"
-_VARIABLE: Final = re.compile(rb"[0-9a-fA-F-]+")
-_DIGIT: Final = re.compile(rb"[0-9]")
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,8 +239,3 @@ def lock_of(key: bytes, lease: int) -> bytes:
     """Return a key's lock or election name, by removing a lease id suffix in hex or decimal."""
     name, _, last = key.rpartition(b"/")
     return name if last.lstrip(b"0") in (b"%x" % lease, b"%d" % lease) else key
-
-
-def key_shape(key: bytes, mark: bytes = b"") -> bytes:
-    """Return a key with `mark` for its numbers and ids. The result identifies a call site."""
-    return _VARIABLE.sub(lambda found: mark if _DIGIT.search(found[0]) else found[0], key)

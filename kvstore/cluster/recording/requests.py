@@ -5,8 +5,9 @@ from dataclasses import dataclass, field
 from typing import Final
 from urllib.parse import parse_qsl, unquote
 
+from kvstore.api.operations import Span
 from kvstore.client import prefix_end
-from kvstore.cluster.recording.calls import WRITE_VERBS, Span
+from kvstore.cluster.recording.calls import WRITE_VERBS
 
 _VERBS: Final = {
     "GET": ("list", "get"),

@@ -1,18 +1,15 @@
 """Describes a call's request and outcome in one line."""
 
-from collections.abc import Iterable
-from itertools import islice
 from typing import Final
 
-from kvstore.cluster.recording.calls import OK, OPEN, VERBS, Action, Call, Operation, Txn, Watch
+from kvstore.api.sentences import listed, request_words, result_words
+from kvstore.cluster.recording.calls import OK, OPEN, VERBS, Call, Watch
 from kvstore.cluster.recording.run import Change
 from kvstore.cluster.recording.unanswered import UnansweredWrite
 from kvstore.text.words import count, duration, keys_words, printable, quoted
 
 MAX_LINE: Final = 400
 MAX_KEY: Final = 100
-MAX_ITEMS: Final = 4
-"""How many compares, operations or keys a list shows before "and N more"."""
 
 
 def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None = None) -> str:
@@ -41,7 +38,7 @@ def describe(call: Call, *, opened: bool = False, write: UnansweredWrite | None 
 
 def late(write: UnansweredWrite) -> str:
     """Return what a write did after its call had ended, as one line of text."""
-    what = _listed(map(changed, write.changes), len(write.changes))
+    what = listed(map(changed, write.changes), len(write.changes))
     ending = "its caller gave up" if write.call.given_up else "its call had failed"
     when = f"applied {duration(write.late_ns)} after {ending}, at revision {write.revision}"
     newer = write.overwritten
@@ -66,13 +63,13 @@ def request_text(call: Call) -> str:
     if call.method in VERBS:
         return call.key.decode(errors="backslashreplace") + "".join(map(_start, call.watches))
     if call.request is not None:
-        return _request(call.request)
+        return request_words(call.request)
     if call.watches:
-        return _listed(map(_watch, call.watches), len(call.watches))
+        return listed(map(_watch, call.watches), len(call.watches))
     if call.method == "LeaseGrant" and call.ttl is not None:
         return f"for {call.ttl} s"
     leases = dict.fromkeys([each.lease for each in call.renewals] or filter(None, [call.lease]))
-    return _listed((f"lease {lease:x}" for lease in leases), len(leases))
+    return listed((f"lease {lease:x}" for lease in leases), len(leases))
 
 
 def response_text(call: Call) -> str:
@@ -88,44 +85,8 @@ def response_text(call: Call) -> str:
     if call.renewals:
         ending = ", and the lease had ended" if call.renewals[-1].ttl == 0 else ""
         return count(len(call.renewals), "renewal") + ending
-    results = [*map(_result, call.operations()), *map(_sent, call.watches)]
-    return _listed(filter(None, results), sum(map(bool, results)))
-
-
-def _request(request: Operation | Txn) -> str:
-    if isinstance(request, Txn):
-        compares = (
-            f"{each.target}({keys_words(*each.span)}) {each.operator} {each.value}"
-            for each in request.compares
-        )
-        parts = {
-            "if": _listed(compares, len(request.compares), " and "),
-            "then": _listed(map(_in_txn, request.then), len(request.then)),
-            "else": _listed(map(_in_txn, request.otherwise), len(request.otherwise)),
-        }
-        return " ".join(f"{word} {part}" for word, part in parts.items() if part).removeprefix(
-            "then "
-        )
-    if request.action is Action.COMPACT:
-        return f"to revision {request.revision}"
-    value = f" = {request.value}" if request.value else ""
-    lease = f" with lease {request.lease:x}" if request.lease else ""
-    revision = f" at revision {request.revision}" if request.revision else ""
-    return f"{keys_words(*request.span)}{value}{lease}{revision}"
-
-
-def _in_txn(part: Operation | Txn) -> str:
-    return f"({_request(part)})" if isinstance(part, Txn) else f"{part.action} {_request(part)}"
-
-
-def _result(operation: Operation) -> str:
-    if operation.count is None:
-        return ""
-    if operation.action is Action.DELETE:
-        return f"{count(operation.count, 'key')} deleted"
-    pairs = [f"{quoted(key)} = {value} (revision {at})" for key, value, at in operation.pairs]
-    more = f" of {count(operation.count, 'key')}" if operation.count > len(pairs) else ""
-    return ", ".join(pairs) + more if pairs else count(operation.count, "key")
+    results = [*map(result_words, call.operations()), *map(_sent, call.watches)]
+    return listed(filter(None, results), sum(map(bool, results)))
 
 
 def _watch(watch: Watch) -> str:
@@ -141,8 +102,3 @@ def _start(watch: Watch) -> str:
 def _sent(watch: Watch) -> str:
     sent = f"events up to revision {watch.last}" if watch.last >= watch.first > 0 else "no event"
     return f"{sent}, then {watch.ending}" if watch.broken else sent
-
-
-def _listed(items: Iterable[str], total: int, separator: str = ", ") -> str:
-    more = f" and {total - MAX_ITEMS:,} more" if total > MAX_ITEMS else ""
-    return separator.join(islice(items, MAX_ITEMS)) + more

@@ -10,7 +10,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
-from kvstore.cluster.recording.calls import OK, OPEN, Action, Call, Operation
+from kvstore.api.operations import Action, Operation
+from kvstore.cluster.recording.calls import OK, OPEN, Call
 from kvstore.cluster.recording.run import Change, Process
 
 IN_FLIGHT_NS: Final = 10_000_000_000

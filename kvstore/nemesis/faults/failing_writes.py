@@ -6,8 +6,8 @@ A bug in the handling of one error shows only if that write fails and the follow
 from typing import Final
 
 from kvstore.cluster.kubernetes.proxy.writes import Attempt, WriteRule
-from kvstore.cluster.recording.key_history import key_shape
 from kvstore.system.clock import monotonic
+from kvstore.text.key_shapes import key_shape
 
 NAME: Final = "fail-write"
 FAILING_SHARE: Final = 0.5

@@ -10,8 +10,8 @@ from typing import Any
 
 from google.protobuf.message import DecodeError
 
+from kvstore.api.describe import describe
 from kvstore.api.errors import COMPACTED, EtcdError, Status
-from kvstore.server.apply.describe import describe
 from kvstore.server.histogram import FAST_S, Histogram
 from kvstore.server.node.as_user import decode_as
 from kvstore.server.node.log_lines import LogRateLimit

@@ -10,8 +10,8 @@ from typing import Any
 
 from google.protobuf.message import Message
 
+from kvstore.api.describe import describe
 from kvstore.pb import rpc_pb2
-from kvstore.server.apply.describe import describe
 from kvstore.server.apply.txn import is_read_only_txn
 from kvstore.server.client_port.calls import Call
 from kvstore.server.config.config import Config

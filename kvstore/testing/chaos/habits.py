@@ -7,10 +7,11 @@ active. Separate faults target the calls of a recovery.
 from collections.abc import Iterator
 from typing import Final
 
+from kvstore.api.operations import Action
 from kvstore.cluster.faults.calls import SCRATCH_KEY
 from kvstore.cluster.proxies.rpcs.activity import Need
 from kvstore.cluster.proxies.rpcs.rules import WRITES
-from kvstore.cluster.recording.calls import WAITING, Action, Call
+from kvstore.cluster.recording.calls import WAITING, Call
 from kvstore.cluster.recording.causes import Periods
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks.run import RecordedCopy, Run

@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvstore.cluster.recording.calls import Call
-from kvstore.cluster.recording.key_history import key_shape
 from kvstore.testing.chaos.copies import Copy
+from kvstore.text.key_shapes import key_shape
 
 IDLE_S: Final = 1.0
 """How long a copy must make no new kind of call for its startup to count as finished."""

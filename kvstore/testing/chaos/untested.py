@@ -3,9 +3,10 @@
 from collections import Counter
 from collections.abc import Iterator
 
+from kvstore.api.operations import READS, Action, Span
 from kvstore.client import prefix_end
 from kvstore.cluster.faults.calls import SCRATCH_KEY
-from kvstore.cluster.recording.calls import OPEN, READS, Action, Call, Span
+from kvstore.cluster.recording.calls import OPEN, Call
 from kvstore.cluster.recording.run import Recording, Role
 from kvstore.testing.chaos.plan import LOAD
 from kvstore.testing.checks.absence import PROBES

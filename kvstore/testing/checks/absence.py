@@ -25,7 +25,8 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from kvstore.cluster.recording.calls import STREAMS, Action, Call
+from kvstore.api.operations import Action
+from kvstore.cluster.recording.calls import STREAMS, Call
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.cluster.recording.run import Role
 from kvstore.testing.checks.patience import REACTION_NS

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from functools import cache
 from typing import NamedTuple
 
-from kvstore.cluster.recording.calls import Span
+from kvstore.api.operations import Span
 from kvstore.testing.checks import siblings
 from kvstore.testing.checks.control import distinct
 from kvstore.testing.checks.finding import Finding, Level

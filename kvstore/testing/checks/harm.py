@@ -8,7 +8,8 @@ evidence, only the user knows whether the loss is a bug, and says so by denying 
 import re
 from typing import Final
 
-from kvstore.cluster.recording.calls import READS, Action, Operation, Span, Watch
+from kvstore.api.operations import READS, Action, Operation, Span
+from kvstore.cluster.recording.calls import Watch
 from kvstore.testing.checks import siblings
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import WATCHES, Holding, Run

@@ -5,8 +5,9 @@ from dataclasses import dataclass
 from itertools import pairwise
 
 from kvstore.cluster.recording.calls import Call
-from kvstore.cluster.recording.key_history import KeyHistory, LeaseBinding, Version, key_shape
+from kvstore.cluster.recording.key_history import KeyHistory, LeaseBinding, Version
 from kvstore.testing.checks.spans import NEVER
+from kvstore.text.key_shapes import key_shape
 
 
 @dataclass(eq=False, slots=True)

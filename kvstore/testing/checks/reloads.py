@@ -11,7 +11,8 @@ from enum import Enum, auto
 from itertools import pairwise
 from typing import Final
 
-from kvstore.cluster.recording.calls import STREAMS, Action, Span, Watch
+from kvstore.api.operations import Action, Span
+from kvstore.cluster.recording.calls import STREAMS, Watch
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import Read, RecordedCopy, Run

@@ -8,8 +8,9 @@ from functools import cached_property
 from itertools import chain, pairwise
 from typing import Final, NamedTuple
 
+from kvstore.api.operations import READS, Action, Span
 from kvstore.cluster.recording import causes
-from kvstore.cluster.recording.calls import READS, Action, Call, Renewal, Span, Watch
+from kvstore.cluster.recording.calls import Call, Renewal, Watch
 from kvstore.cluster.recording.key_history import KeyHistory
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.cluster.recording.run import Change, Process, Reach, Recording, Role

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from kvstore.cluster.recording.calls import Span
+from kvstore.api.operations import Span
 
 NEVER: Final = 1 << 62
 

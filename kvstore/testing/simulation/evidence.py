@@ -12,14 +12,16 @@ from collections.abc import Collection, Hashable, Iterable, Iterator, Sequence
 from itertools import count, islice
 from typing import Final
 
-from kvstore.cluster.recording.calls import WAITING, Action, Call, Span
+from kvstore.api.operations import Action, Span
+from kvstore.cluster.recording.calls import WAITING, Call
 from kvstore.cluster.recording.causes import SLOW_NS, Periods
-from kvstore.cluster.recording.key_history import KeyHistory, key_shape
+from kvstore.cluster.recording.key_history import KeyHistory
 from kvstore.cluster.recording.records import Fault
 from kvstore.testing.report.program_log import Kind
 from kvstore.testing.simulation.nearness import MAX_DISTANCE, RARE, STEP, Links, Start, words_in
 from kvstore.testing.simulation.rows import Row
 from kvstore.testing.simulation.trial import Outcome
+from kvstore.text.key_shapes import key_shape
 
 MAX_ROWS: Final = 20
 """Row limit, not counting the failure, findings and cited calls."""

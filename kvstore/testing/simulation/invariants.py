@@ -10,9 +10,9 @@ from functools import partial
 from itertools import takewhile
 from typing import Any, Final
 
+from kvstore.api.operations import Span
 from kvstore.client.values import Entry, encode, entry_of, prefix_end
 from kvstore.cluster.faults.calls import SCRATCH_KEY
-from kvstore.cluster.recording.calls import Span
 from kvstore.pb.kv_pb2 import KeyValue
 from kvstore.testing.simulation.machines.aio import do_nothing
 from kvstore.testing.simulation.returns import NOTHING, UNKNOWN_NONE, result_of, unwatched

@@ -5,9 +5,11 @@ from dataclasses import dataclass, replace
 from itertools import groupby
 from typing import Final
 
-from kvstore.cluster.recording.calls import Call, Txn
+from kvstore.api.operations import Txn
+from kvstore.api.sentences import MAX_ITEMS
+from kvstore.cluster.recording.calls import Call
 from kvstore.cluster.recording.key_history import KeyHistory, Version, lock_of
-from kvstore.cluster.recording.sentences import MAX_ITEMS, changed, request_text
+from kvstore.cluster.recording.sentences import changed, request_text
 from kvstore.testing.report.program_log import Entry, Kind
 
 MAX_CONDITION: Final = 80

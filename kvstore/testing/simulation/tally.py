@@ -6,7 +6,8 @@ from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kvstore.cluster.recording.calls import OK, OPEN, Action, Call
+from kvstore.api.operations import Action
+from kvstore.cluster.recording.calls import OK, OPEN, Call
 from kvstore.cluster.recording.key_history import KeyHistory, lock_of
 from kvstore.cluster.recording.records import Validity
 from kvstore.cluster.recording.run import Change, Recording

@@ -14,11 +14,11 @@ from functools import partial
 from typing import Any, Final
 from unittest import mock
 
+from kvstore.api.operations import Span
 from kvstore.cluster.credentials.security import ROOT, User
 from kvstore.cluster.processes.environment import child_environment
 from kvstore.cluster.processes.launch import START_S
 from kvstore.cluster.recording.call_kinds import CallKinds
-from kvstore.cluster.recording.calls import Span
 from kvstore.cluster.recording.records import NS_PER_S, Fault, Validity
 from kvstore.cluster.recording.run import Exit, Recording
 from kvstore.cluster.recording.run import Process as RecordedProcess

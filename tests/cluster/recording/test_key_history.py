@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.cluster.recording.calls import Action, Call, Hit, Operation, Txn
+from kvstore.api.operations import Action, Operation, Txn
+from kvstore.cluster.recording.calls import Call, Hit
 from kvstore.cluster.recording.key_history import UNKNOWN, KeyHistory
 from kvstore.cluster.recording.run import Change, Process
 

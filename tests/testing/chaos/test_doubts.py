@@ -5,7 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.cluster.recording.calls import Action, Call, Hit, Operation
+from kvstore.api.operations import Action, Operation
+from kvstore.cluster.recording.calls import Call, Hit
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.cluster.recording.run import Change, Exit, Process, Reach, Recording, Role
 from kvstore.testing.chaos.doubts import evidence

@@ -4,7 +4,8 @@ import shlex
 
 import pytest
 
-from kvstore.cluster.recording.calls import Action, Call, Operation, Pair, Span, Watch
+from kvstore.api.operations import Action, Operation, Pair, Span
+from kvstore.cluster.recording.calls import Call, Watch
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.cluster.recording.run import Change, Line, Process, Recording
 from kvstore.testing.chaos import stalls

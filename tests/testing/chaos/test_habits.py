@@ -2,9 +2,10 @@
 
 import pytest
 
+from kvstore.api.operations import Span
 from kvstore.cluster.faults.calls import SCRATCH_KEY
 from kvstore.cluster.proxies.rpcs.activity import Need
-from kvstore.cluster.recording.calls import Call, Ending, Renewal, Span, Watch
+from kvstore.cluster.recording.calls import Call, Ending, Renewal, Watch
 from kvstore.cluster.recording.run import Change, Exit, Process, Recording
 from kvstore.testing.chaos import habits
 from kvstore.testing.checks.run import Run

@@ -2,7 +2,8 @@
 
 import pytest
 
-from kvstore.cluster.recording.calls import Action, Call, Operation, Span, Watch
+from kvstore.api.operations import Action, Operation, Span
+from kvstore.cluster.recording.calls import Call, Watch
 from kvstore.cluster.recording.run import Change, Process, Recording, Role
 from kvstore.testing.chaos import untested
 from kvstore.testing.checks.run import Run

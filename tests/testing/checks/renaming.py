@@ -4,8 +4,8 @@ import dataclasses
 import re
 import string
 
+from kvstore.api.operations import Operation, Pair, Span
 from kvstore.client import prefix_end
-from kvstore.cluster.recording.calls import Operation, Pair, Span
 from kvstore.cluster.recording.run import Change
 
 WORD = re.compile(rb"[0-9A-Za-z]+")

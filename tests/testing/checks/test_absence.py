@@ -6,16 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cluster.recording.calls import (
-    Action,
-    Call,
-    Ending,
-    Hit,
-    Operation,
-    Renewal,
-    Span,
-    Watch,
-)
+from kvstore.api.operations import Action, Operation, Span
+from kvstore.cluster.recording.calls import Call, Ending, Hit, Renewal, Watch
 from kvstore.cluster.recording.records import Fault
 from kvstore.cluster.recording.run import Exit, Process, Reach, Recording
 from kvstore.testing.checks import absence

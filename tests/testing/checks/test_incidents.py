@@ -8,8 +8,9 @@ from random import Random, uniform
 
 import pytest
 
+from kvstore.api.operations import Span
 from kvstore.client import AsyncClient, ClientError, Delete, Key, Put
-from kvstore.cluster.recording.calls import Call, Ending, Span, Watch
+from kvstore.cluster.recording.calls import Call, Ending, Watch
 from kvstore.cluster.recording.records import Fault
 from kvstore.cluster.recording.run import Change, Process, Reach, Recording
 from kvstore.testing import simulate

@@ -4,7 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.cluster.recording.calls import Call, Ending, Hit, Span, Watch
+from kvstore.api.operations import Span
+from kvstore.cluster.recording.calls import Call, Ending, Hit, Watch
 from kvstore.cluster.recording.records import Fault, Validity
 from kvstore.cluster.recording.run import Change, Exit, Process, Reach, Recording, Role
 from kvstore.testing.checks.verdict import judge

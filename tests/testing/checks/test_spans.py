@@ -3,7 +3,7 @@
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cluster.recording.calls import Span
+from kvstore.api.operations import Span
 from kvstore.testing.checks.spans import NEVER, Use, Uses
 
 KEYS = st.lists(st.sampled_from([b"a", b"b", b"\0"]), min_size=1, max_size=3).map(b"".join)

@@ -6,7 +6,8 @@ from html import unescape
 
 import pytest
 
-from kvstore.cluster.recording.calls import Action, Call, Operation
+from kvstore.api.operations import Action, Operation
+from kvstore.cluster.recording.calls import Call
 from kvstore.cluster.recording.key_history import KeyHistory
 from kvstore.cluster.recording.records import Validity
 from kvstore.cluster.recording.run import Change, Line, Process, Recording, Role

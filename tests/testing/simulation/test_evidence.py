@@ -8,8 +8,9 @@ import re
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvstore.api.operations import Action, Operation
 from kvstore.client import AsyncClient, ClientError
-from kvstore.cluster.recording.calls import Action, Call, Hit, Operation
+from kvstore.cluster.recording.calls import Call, Hit
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.cluster.recording.run import Change, Exit, Process, Reach, Recording
 from kvstore.testing.checks.verdict import judge

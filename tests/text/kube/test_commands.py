@@ -8,7 +8,7 @@ from itertools import takewhile
 import pytest
 import yaml
 
-from kvstore.cluster.proxies.rpcs import summaries
+from kvstore.api import summaries
 from kvstore.cluster.recording.key_history import KeyHistory
 from kvstore.cluster.recording.run import Change
 from kvstore.pb import kv_pb2, rpc_pb2

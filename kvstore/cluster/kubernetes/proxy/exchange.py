@@ -8,6 +8,7 @@ from dataclasses import dataclass, field, replace
 from http import HTTPStatus
 from typing import Final
 
+from kvstore.api.operations import Action, Operation
 from kvstore.cluster.kubernetes.proxy import bodies, watches
 from kvstore.cluster.kubernetes.proxy.watches import OpenWatch, status_words
 from kvstore.cluster.kubernetes.proxy.writes import Attempt, WriteRule
@@ -19,7 +20,7 @@ from kvstore.cluster.proxies.rpcs.record import GAVE_UP, Record
 from kvstore.cluster.proxies.rpcs.rules import HANG, RESET, Rule
 from kvstore.cluster.proxies.rpcs.streams import End, Head, Part, Reset, Stream, is_last
 from kvstore.cluster.recording import requests
-from kvstore.cluster.recording.calls import OK, Action, Ending, Operation
+from kvstore.cluster.recording.calls import OK, Ending
 from kvstore.cluster.recording.recorder import Recorder
 from kvstore.system.clock import monotonic
 

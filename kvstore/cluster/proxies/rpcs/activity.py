@@ -14,9 +14,10 @@ from enum import StrEnum
 from typing import Any, Final
 
 from kvstore.cluster.recording.calls import Call
-from kvstore.cluster.recording.key_history import key_shape, lock_of
+from kvstore.cluster.recording.key_history import lock_of
 from kvstore.cluster.recording.run import Change
 from kvstore.system.clock import monotonic
+from kvstore.text.key_shapes import key_shape
 
 RELATED_S: Final = 2.0
 """The longest gap between two writes of a caller that still count as consecutive."""

@@ -6,8 +6,8 @@ name, and the recording has the same `Operation` for it, whichever of the three 
 
 from typing import Any, Final
 
-from kvstore.cluster.proxies.rpcs import summaries
-from kvstore.cluster.recording.calls import READS, Action, Operation, actions_of
+from kvstore.api import summaries
+from kvstore.api.operations import READS, Action, Operation, actions_of
 
 STREAMED: Final = "RangeStream"
 READ: Final = "Read"

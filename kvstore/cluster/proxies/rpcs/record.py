@@ -3,9 +3,11 @@
 from collections import deque
 from typing import Any, Final
 
+from kvstore.api import summaries
 from kvstore.api.errors import Code, Status
-from kvstore.cluster.proxies.rpcs import reads, summaries
-from kvstore.cluster.recording.calls import OPEN, Call, Ending, Hit, Operation, Renewal, Span, Watch
+from kvstore.api.operations import Operation, Span
+from kvstore.cluster.proxies.rpcs import reads
+from kvstore.cluster.recording.calls import OPEN, Call, Ending, Hit, Renewal, Watch
 from kvstore.cluster.recording.recorder import Recorder
 from kvstore.pb.rpc_pb2 import WatchCreateRequest
 

@@ -11,8 +11,8 @@ from typing import Final
 from kvstore.cluster.processes.launch import never
 from kvstore.cluster.proxies.rpcs import reads
 from kvstore.cluster.proxies.rpcs.rules import WRITES, Range, Rule
-from kvstore.cluster.recording.key_history import key_shape
 from kvstore.system.clock import monotonic
+from kvstore.text.key_shapes import key_shape
 
 REFUSAL_S: Final = 2.0
 """How long a step is refused after its first attempt. Most programs that give up do so by then."""

@@ -6,9 +6,10 @@ from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
+from kvstore.api.operations import Action
 from kvstore.cluster.kubernetes.programs import APISERVER
 from kvstore.cluster.recording import causes, requests
-from kvstore.cluster.recording.calls import OK, VERBS, WAITING, WRITE_VERBS, Action, Call
+from kvstore.cluster.recording.calls import OK, VERBS, WAITING, WRITE_VERBS, Call
 from kvstore.cluster.recording.key_history import KeyHistory, Version
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.cluster.recording.run import Change, Recording, Role

@@ -11,13 +11,15 @@ from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from typing import Final
 
+from kvstore.api.operations import Action
 from kvstore.cluster.recording import requests
-from kvstore.cluster.recording.calls import OPEN, STREAMS, VERBS, Action, Call
-from kvstore.cluster.recording.key_history import Version, key_shape
+from kvstore.cluster.recording.calls import OPEN, STREAMS, VERBS, Call
+from kvstore.cluster.recording.key_history import Version
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.cluster.recording.run import Process, Reach, Role
 from kvstore.testing.checks import writes
 from kvstore.testing.checks.run import Run
+from kvstore.text.key_shapes import key_shape
 from kvstore.text.words import quoted
 
 _LOOK_AHEAD: Final = 200

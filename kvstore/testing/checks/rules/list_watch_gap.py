@@ -12,7 +12,8 @@ from collections import defaultdict
 from collections.abc import Iterator
 from typing import Final
 
-from kvstore.cluster.recording.calls import Action, Call, Span, Watch
+from kvstore.api.operations import Action, Span
+from kvstore.cluster.recording.calls import Call, Watch
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.run import Read, RecordedCopy, Run, when

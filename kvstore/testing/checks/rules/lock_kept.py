@@ -23,7 +23,8 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import Final, NamedTuple
 
-from kvstore.cluster.recording.calls import OK, Action, Call, Operation, Txn
+from kvstore.api.operations import Action, Operation, Txn
+from kvstore.cluster.recording.calls import OK, Call
 from kvstore.testing.checks import counts
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.leased_keys import LeasedKey

@@ -13,7 +13,8 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from kvstore.cluster.recording.calls import Action, Call, Span, Watch
+from kvstore.api.operations import Action, Span
+from kvstore.cluster.recording.calls import Call, Watch
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS
 from kvstore.testing.checks.run import RecordedCopy, Run, when

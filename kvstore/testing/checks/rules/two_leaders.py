@@ -21,7 +21,6 @@ from typing import Final
 
 from kvstore.cluster.recording.calls import OPEN, Call
 from kvstore.cluster.recording.causes import is_outage
-from kvstore.cluster.recording.key_history import key_shape
 from kvstore.cluster.recording.records import NS_PER_S, Fault
 from kvstore.testing.checks import terms, writes
 from kvstore.testing.checks.finding import Finding, Level
@@ -29,6 +28,7 @@ from kvstore.testing.checks.patience import Deadlines, Setback
 from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
 from kvstore.testing.checks.terms import Term
+from kvstore.text.key_shapes import key_shape
 from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR

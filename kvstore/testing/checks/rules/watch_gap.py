@@ -30,7 +30,8 @@ from collections.abc import Iterator
 from itertools import accumulate
 from typing import Final, NamedTuple
 
-from kvstore.cluster.recording.calls import Action, Call, Ending, Span, Watch
+from kvstore.api.operations import Action, Span
+from kvstore.cluster.recording.calls import Call, Ending, Watch
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.cluster.recording.run import Change
 from kvstore.testing.checks.finding import Finding, Level

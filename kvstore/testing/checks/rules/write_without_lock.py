@@ -26,14 +26,16 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Final, NamedTuple
 
-from kvstore.cluster.recording.calls import Action, Call
-from kvstore.cluster.recording.key_history import UNKNOWN, LeaseBinding, Version, key_shape
+from kvstore.api.operations import Action
+from kvstore.cluster.recording.calls import Call
+from kvstore.cluster.recording.key_history import UNKNOWN, LeaseBinding, Version
 from kvstore.cluster.recording.records import NS_PER_S
 from kvstore.testing.checks import patience
 from kvstore.testing.checks.finding import Finding, Level
 from kvstore.testing.checks.patience import REACTION_NS, Deadlines
 from kvstore.testing.checks.run import RecordedCopy, Run, when
 from kvstore.testing.checks.spans import NEVER
+from kvstore.text.key_shapes import key_shape
 from kvstore.text.words import duration, quoted
 
 LEVEL: Final = Level.ERROR

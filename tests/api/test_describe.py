@@ -9,9 +9,9 @@ from google.protobuf.message_factory import GetMessageClass
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvstore.api.describe import MAX_DESCRIPTION, SHOWN, SIZED, describe
 from kvstore.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
 from kvstore.pb.fields import is_repeated
-from kvstore.server.apply.describe import MAX_DESCRIPTION, SHOWN, SIZED, describe
 
 TEXTS = {
     "shown": """

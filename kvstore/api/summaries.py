@@ -1,4 +1,4 @@
-"""Reduces requests and responses to the bounded fields of a recording.
+"""Reduces requests and responses to the bounded fields of `operations`.
 
 Only the messages that are listed here are read, so a password or a token is never recorded.
 """
@@ -6,7 +6,7 @@ Only the messages that are listed here are read, so a password or a token is nev
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
-from kvstore.cluster.recording.calls import Action, Compare, Operation, Pair, Span, Txn
+from kvstore.api.operations import Action, Compare, Operation, Pair, Span, Txn
 from kvstore.text.words import quoted, value_words
 
 MAX_PAIRS: Final = 4
