@@ -18,12 +18,12 @@ SHOWN: Final = frozenset(
     {"key", "name", "peerURLs", "range_end", "role", "service", "user", "version"}
 )
 """Text fields that are shown. A text field that is neither here nor in `SIZED` is omitted, so that
-no new field can leak a secret into the log."""
+no new field can leak a secret into the log, or to a monitor."""
 
 SIZED: Final = frozenset({"value"})
 """Text fields that may be secret or long. Only their size is shown, as in etcd."""
 
-_TEXT_TYPES: Final = (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_STRING)
+TEXT_TYPES: Final = (FieldDescriptor.TYPE_BYTES, FieldDescriptor.TYPE_STRING)
 
 
 def describe(message: Message) -> str:
@@ -39,7 +39,7 @@ def _fields(message: Message) -> Iterator[str]:
     """Yield the text of all fields, in pieces not much longer than MAX_DESCRIPTION."""
     separator = ""
     for field, value in message.ListFields():
-        if field.type in _TEXT_TYPES and field.name not in SHOWN | SIZED:
+        if field.type in TEXT_TYPES and field.name not in SHOWN | SIZED:
             continue
         for item in value if is_repeated(field) else (value,):
             if field.message_type is not None:
@@ -54,7 +54,7 @@ def _fields(message: Message) -> Iterator[str]:
 def _scalar(field: FieldDescriptor, value: Any) -> str:
     if field.name in SIZED:
         return f"{field.name}_size:{len(value)}"
-    if field.type in _TEXT_TYPES:
+    if field.type in TEXT_TYPES:
         start = value[: MAX_DESCRIPTION + 1]
         if isinstance(start, bytes):
             start = start.decode("utf-8", "backslashreplace")

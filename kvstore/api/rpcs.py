@@ -1,4 +1,4 @@
-"""Every RPC of etcd's services with its message types, read from the protobuf descriptors."""
+"""Every RPC that a member serves, with its message types, read from the protobuf descriptors."""
 
 from functools import cache
 from typing import Final, NamedTuple
@@ -7,9 +7,9 @@ from google.protobuf import message_factory
 from google.protobuf.descriptor import MethodDescriptor
 from google.protobuf.message import Message
 
-from kvstore.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2
+from kvstore.pb import election_pb2, health_pb2, lock_pb2, monitor_pb2, rpc_pb2
 
-_FILES: Final = (rpc_pb2, lock_pb2, election_pb2, health_pb2)
+_FILES: Final = (rpc_pb2, lock_pb2, election_pb2, health_pb2, monitor_pb2)
 
 
 class Rpc(NamedTuple):
@@ -47,6 +47,13 @@ def find_rpc(name: str) -> Rpc:
     """Return an RPC by name, such as ``KV/Put`` or ``v3lockpb.Lock/Lock``. Raises KeyError."""
     service, _, method = name.partition("/")
     return {rpc.name: rpc for rpc in rpcs_of(service)}[method]
+
+
+def method_names() -> set[str]:
+    """Return the names of the RPCs that programs call, such as ``Put``."""
+    files = (each for each in _FILES if each is not monitor_pb2)
+    services = (service for each in files for service in each.DESCRIPTOR.services_by_name.values())
+    return {method.name for service in services for method in service.methods}
 
 
 def _rpc(method: MethodDescriptor) -> Rpc:

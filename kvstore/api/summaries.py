@@ -16,27 +16,31 @@ _TARGETS: Final = ("version", "create_revision", "mod_revision", "value", "lease
 """Both tuples are indexed by the enum values of etcd's Compare."""
 
 
-def of_request(request: Any) -> Operation | Txn | None:
-    """Return what a request compares, reads and writes, or None for other kinds of request."""
+def of_request(request: Any, *, values: bool = True) -> Operation | Txn | None:
+    """Return what a request compares, reads and writes, or None for other kinds of request.
+
+    Pass ``values=False`` if its values have been removed, or they would seem to be empty.
+    """
     match request.DESCRIPTOR.name:
         case "RangeRequest":
             action = Action.COUNT if request.count_only else Action.GET
             return Operation(action, request.key, request.range_end, revision=request.revision)
         case "PutRequest":
-            value = value_words(request.key, request.value)
+            value = value_words(request.key, request.value) if values else ""
             return Operation(Action.PUT, request.key, b"", value, request.lease)
         case "DeleteRangeRequest":
             return Operation(Action.DELETE, request.key, request.range_end)
         case "TxnRequest":
-            compares = tuple(map(_compare, request.compare))
-            return Txn(compares, _branch(request.success), _branch(request.failure))
+            compares = tuple(_compare(each, values) for each in request.compare)
+            return Txn(compares, _branch(request.success, values), _branch(request.failure, values))
         case "LockRequest" | "CampaignRequest":
             return Operation(Action.ACQUIRE, request.name, lease=request.lease)
         case "UnlockRequest":
             return Operation(Action.DELETE, request.key)
         case "ProclaimRequest":
             leader = request.leader
-            return Operation(Action.PUT, leader.key, b"", quoted(request.value), leader.lease)
+            value = quoted(request.value) if values else ""
+            return Operation(Action.PUT, leader.key, b"", value, leader.lease)
         case "ResignRequest":
             return Operation(Action.DELETE, request.leader.key)
         case "CompactionRequest":
@@ -72,16 +76,16 @@ def _inner(operations: Iterable[Any]) -> list[Any]:
     return [inner for operation in operations for _, inner in operation.ListFields()]
 
 
-def _branch(operations: Iterable[Any]) -> tuple[Operation | Txn, ...]:
-    return tuple(filter(None, map(of_request, _inner(operations))))
+def _branch(operations: Iterable[Any], values: bool) -> tuple[Operation | Txn, ...]:
+    return tuple(filter(None, (of_request(each, values=values) for each in _inner(operations))))
 
 
-def _compare(compare: Any) -> Compare:
+def _compare(compare: Any, values: bool) -> Compare:
     field = _TARGETS[compare.target if 0 <= compare.target < len(_TARGETS) else 0]
     operator = _OPERATORS[compare.result] if 0 <= compare.result < len(_OPERATORS) else "?"
     value = getattr(compare, field)
     if field == "value":
-        value = value_words(compare.key, value)
+        value = value_words(compare.key, value) if values else "…"
     text = f"{value:x}" if field == "lease" else str(value)
     target = field.removesuffix("_revision")
     return Compare(Span(compare.key, compare.range_end), target, operator, text)

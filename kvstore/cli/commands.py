@@ -53,6 +53,7 @@ GROUPS: Final[Mapping[str, Mapping[str, Command]]] = {
         "status": Command("status", "say what is wrong, and what helps", synonyms=("health",)),
         "ui": Command("ui", "serve a dashboard", synonyms=("dashboard",)),
         "du": Command("du", "show what fills the database", synonyms=("size", "usage")),
+        "monitor": Command("monitor", "print the calls of all clients, and their totals"),
         "log": Command("log", "print the end of the members' Raft logs", False),
         "endpoint": Command("endpoint", "ask members for their health, status or hash"),
         "member": Command("member", "list, add, promote, update and remove members"),

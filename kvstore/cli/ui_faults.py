@@ -15,7 +15,6 @@ from kvstore.cli.local import fault_socket
 from kvstore.cli.raft_log.logs import Logs, local_members
 from kvstore.cli.raft_log.operations import Detail
 from kvstore.cluster.proxies.rpcs import rules
-from kvstore.cluster.proxies.rpcs.proxy import OBSERVER
 from kvstore.cluster.proxies.rpcs.reads import READ
 from kvstore.dashboard.arguments import Json
 from kvstore.dashboard.catalogue import Command, Faults, Field, Form
@@ -37,7 +36,6 @@ def faults_of(data_dir: Path) -> Faults:
         send=_send,
         logs=partial(_logs, Logs(local_members(data_dir), _LOG_ROWS), threading.Lock()),
         command=f"kvstore fault --data-dir={shell_word(str(data_dir))}",
-        exempt_agent=OBSERVER.decode(),
     )
 
 

@@ -27,6 +27,7 @@ from kvstore.dashboard.monitor.remedies import CHECK_AGAIN, WAIT_LONGER
 from kvstore.dashboard.monitor.silence import reason_of
 from kvstore.dashboard.monitor.state import Problem
 from kvstore.dashboard.monitor.usage import measure
+from kvstore.dashboard.observer import as_observer
 from kvstore.dashboard.store import Store
 
 Call = Callable[[Arguments], Awaitable[Json]]
@@ -56,8 +57,7 @@ class Dashboard:
         self._token = token
         self._settings = settings
         self._write = write
-        # Polling would use up a fault such as "fail --count 1" before the user's program met it.
-        observer = faults.exempt(settings) if faults else settings
+        observer = as_observer(settings)
         self._monitor = ClusterMonitor(observer)
         self._store = store = Store(observer, self._monitor)
         self._experiments = Experiments(faults, settings, self._monitor) if faults else None

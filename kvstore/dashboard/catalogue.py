@@ -5,9 +5,8 @@ fault is named here.
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
-from kvstore.client.settings import Settings
 from kvstore.dashboard.arguments import Json
 
 
@@ -78,10 +77,3 @@ class Faults:
     """Blocks until the ends of the Raft logs are read. Takes whether keys may be shown."""
     command: str
     """``kvstore fault`` with the flags that reach the same cluster."""
-    exempt_agent: str
-    """The User-Agent that faults on calls do not hit."""
-
-    def exempt(self, settings: Settings) -> Settings:
-        """Return the settings for a client that faults on calls do not hit."""
-        agent = ("grpc.primary_user_agent", self.exempt_agent)
-        return replace(settings, options=(*settings.options, agent))

@@ -14,6 +14,7 @@ from kvstore.dashboard.catalogue import Command, Faults, Form
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.monitor.commands import on_key, shell_word
 from kvstore.dashboard.monitor.state import Problem
+from kvstore.dashboard.observer import as_observer
 from kvstore.dashboard.probe import INTERVAL_S, PREFIX, Probe
 
 _ROOT: Final = "root"
@@ -133,7 +134,7 @@ class Experiments:
                 "command": on_key("del", self._probe.prefix if self._probe else PREFIX, "--prefix")
             }
         if self._probe is None or not self._probe.running:
-            self._probe = Probe(self._settings, self._faults.exempt(self._settings))
+            self._probe = Probe(self._settings, as_observer(self._settings))
         put = f"kvstore put {self._probe.prefix}$((n++)) probe"
         return {"command": f"n=0; while sleep {INTERVAL_S}; do {put}; done"}
 

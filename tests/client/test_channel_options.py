@@ -15,11 +15,11 @@ import pytest
 from grpc._cython import cygrpc
 
 import kvstore
+from kvstore.api.metadata import OBSERVER
 from kvstore.client.channels import dial
 from kvstore.client.history import REPLAY_OPTIONS
 from kvstore.client.settings import WINDOW_BYTES, Settings
 from kvstore.cluster.processes.launch import wait_until
-from kvstore.cluster.proxies.rpcs.proxy import OBSERVER
 from tests.client.wire import Wire
 
 WAIT_S = 60
@@ -224,10 +224,10 @@ def test_grpcio_keeps_no_statistics(serve, connect):
 @observes("primary_user_agent")
 def test_the_dashboards_name_begins_the_user_agent(serve, connect):
     server = serve()
-    connect(server.target, ("grpc.primary_user_agent", OBSERVER.decode()))(b"", timeout=WAIT_S)
+    connect(server.target, ("grpc.primary_user_agent", OBSERVER))(b"", timeout=WAIT_S)
     connect(server.target)(b"", timeout=WAIT_S)
     agents = [request[b"user-agent"] for request in server.requests]
-    assert [agent.startswith(OBSERVER) for agent in agents] == [True, False]
+    assert [agent.startswith(OBSERVER.encode()) for agent in agents] == [True, False]
 
 
 @observes("default_authority")

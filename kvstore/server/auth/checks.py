@@ -304,4 +304,5 @@ RULES: Final[dict[str, Rule]] = {
         Resign=_content(may_use_leader_key),
     ),
 }
-"""The rule of each RPC, by path. The health service is not listed: it knows no users."""
+"""The rule of each RPC, by path. The health service is not listed, because it knows no users. Nor
+is the monitor, which outlasts its token (`Callers.check_root`)."""

@@ -112,6 +112,10 @@ class JwtTokens:
             raise EtcdError(INVALID_AUTH_TOKEN)
         return identity
 
+    def owner(self, token: str) -> str:
+        cached = self._verified.get(token)
+        return cached[0].user if cached else ""
+
     def forget_user(self, user: str) -> None:
         """Do nothing: the raised auth revision has already outdated the user's JWTs (AUT-16)."""
 

@@ -68,6 +68,9 @@ class Tokens(Protocol):
         Raises EtcdError: INVALID_AUTH_TOKEN.
         """
 
+    def owner(self, token: str) -> str:
+        """Return the user of a token that is known here, or "". The token may have expired."""
+
     def forget_user(self, user: str) -> None:
         """Revoke the user's tokens: the password has changed or the user is deleted."""
 
@@ -126,6 +129,10 @@ class SimpleTokens:
             self._tokens[token] = identity, now
             self._tokens.move_to_end(token)
         return identity
+
+    def owner(self, token: str) -> str:
+        entry = self._tokens.get(token)
+        return entry[0].user if entry else ""
 
     def forget_user(self, user: str) -> None:
         """Revoke the user's tokens (AUT-14)."""

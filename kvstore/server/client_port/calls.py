@@ -23,6 +23,8 @@ from kvstore.api.errors import (
     EtcdError,
     Status,
 )
+from kvstore.api.metadata import ORIGIN
+from kvstore.pb.monitor_pb2 import CLOSED, UNARY
 from kvstore.server.client_port.messages import PREFIX_BYTES, WINDOW_BITS
 from kvstore.server.containment import contain, contained
 from kvstore.server.cycles import drop_cancellation, drop_traceback
@@ -50,6 +52,7 @@ _ENDLESS_METHODS: Final = ("Watch", "Observe")
 
 _TIMEOUT_UNITS: Final = dict(zip(b"HMSmun", (3600.0, 60.0, 1.0, 1e-3, 1e-6, 1e-9), strict=True))
 _MAX_TIMEOUT_LENGTH: Final = 9
+_MAX_ADDRESS_LENGTH: Final = 64
 _VERSION_BEFORE_3_6: Final = re.compile(rb"3\.[0-5](\.|$)")
 
 BEARER: Final = "Bearer "
@@ -183,6 +186,11 @@ class Caller(Protocol):
         """Ends the connection (`containment.Owner`)."""
 
 
+type Tap = Callable[[Call, int, bytes, bytes | Status, float], None]
+"""Records a call for a monitor. It gets the call, a `monitor_pb2.Phase`, the request, the response
+or the status, and the seconds taken."""
+
+
 class Cancellable(Protocol):
     """The task, future or `Pipeline` that serves a call."""
 
@@ -197,7 +205,8 @@ class Call:
         tick: key of its shared timer in `Deadlines`; 0 while it has no timer.
         over: whether the call has been answered, or nobody waits for the response.
         proposed: whether it has proposed a write. From then on, it cannot be refused for a bug.
-        body: the request of a unary call, as the client has sent it.
+        body: the request of a call that has only one, as the client has sent it.
+        sent_bytes: the size of the responses of a streaming call so far.
         timing: a further `Timing` that counts this call, or None.
         identified: the caller and the auth revision when its token was last valid (`Callers`).
         on_cancel: removes the call from its queue if the client leaves or the deadline passes.
@@ -208,14 +217,15 @@ class Call:
         "_caller",
         "_end",
         "_number",
-        "_plan",
         "_work",
         "body",
         "deadline",
         "identified",
         "on_cancel",
         "over",
+        "plan",
         "proposed",
+        "sent_bytes",
         "tick",
         "timing",
     )
@@ -223,12 +233,13 @@ class Call:
     # These slots stay unset until they are needed:
     _work: Cancellable
     _end: Status
+    sent_bytes: int
     identified: tuple[Any, int]
     on_cancel: Callable[[], None] | None
 
     def __init__(self, plan: Plan, caller: Any, number: int, body: bytes = b"") -> None:
         """`caller` is a `Caller`, or for a streaming call anything that has a `peer`."""
-        self._plan = plan
+        self.plan = plan
         self._caller = caller
         self._number = number
         self.body = body
@@ -241,11 +252,11 @@ class Call:
     @property
     def path(self) -> str:
         """``/package.Service/Method``."""
-        return self._plan.path
+        return self.plan.path
 
     @property
     def method(self) -> Method:
-        return self._plan.method
+        return self.plan.method
 
     @property
     def reason(self) -> Status:
@@ -259,6 +270,15 @@ class Call:
         return peer
 
     @property
+    def origin(self) -> str:
+        """Like `peer`, but it names the client behind a fault proxy on this machine."""
+        peer: str = self._caller.peer
+        forwarded = self.plan.metadata.get(ORIGIN)
+        if forwarded is None or not peer.startswith("127."):
+            return peer
+        return forwarded[:_MAX_ADDRESS_LENGTH].decode("utf-8", "replace")
+
+    @property
     def client(self) -> str:
         """A name that the calls of one connection share, even if it has no address."""
         return self._caller.peer or str(id(self._caller))
@@ -266,7 +286,7 @@ class Call:
     @property
     def has_one_request(self) -> bool:
         """Whether the client sends a single request, not a stream of them."""
-        return self._plan.method.kind in ("unary", "server_stream")
+        return self.plan.method.kind in ("unary", "server_stream")
 
     @property
     def stopped(self) -> bool:
@@ -275,13 +295,13 @@ class Call:
 
     def metadata(self, name: str) -> str | None:
         """Return the first value of ASCII metadata ``name`` (lower case), or None."""
-        value = self._plan.metadata.get(name.encode())
+        value = self.plan.metadata.get(name.encode())
         return None if value is None else value.decode("utf-8", "replace")
 
     @property
     def hasleader(self) -> bool:
         """Whether the client wants an error if this member has no leader (GEN-12, GEN-13)."""
-        return self._plan.hasleader
+        return self.plan.hasleader
 
     @property
     def common_name(self) -> str:
@@ -291,14 +311,14 @@ class Call:
 
     @property
     def credentials(self) -> str | None:
-        return self._plan.credentials
+        return self.plan.credentials
 
     def reply(self, result: bytes | Status) -> None:
         """Answer the call with a message or an error, unless it is over."""
         if self.over:
             return
         self.over = True
-        plan = self._plan
+        plan = self.plan
         method = plan.method
         router = plan.router
         if self.deadline is not None:
@@ -307,6 +327,9 @@ class Call:
         if took > router.slow_call_s:
             response = result if isinstance(result, bytes) else None
             router.on_slow_call(self, self._request(), response, took)
+        if router.taps:
+            for tap in router.taps:
+                tap(self, UNARY, self.body, result, took)
         if type(result) is bytes:
             if method.timing is not None:
                 method.timing.ok.observe(took)
@@ -326,7 +349,7 @@ class Call:
     def _request(self) -> Any:
         """Return the parsed request, or None if it cannot be parsed."""
         try:
-            return self._plan.method.parse(self.body)
+            return self.plan.method.parse(self.body)
         except Exception:
             return None
 
@@ -341,7 +364,7 @@ class Call:
         """
         if isinstance(error, EtcdError):
             drop_traceback(error)
-            if error.status in BEFORE_3_6 and _VERSION_BEFORE_3_6.match(self._plan.version):
+            if error.status in BEFORE_3_6 and _VERSION_BEFORE_3_6.match(self.plan.version):
                 return BEFORE_3_6[error.status]
             return error.status
         if isinstance(error, asyncio.CancelledError):
@@ -350,7 +373,7 @@ class Call:
         if self.proposed or self.over:
             self.abort()
         if isinstance(error, Exception):
-            self._plan.router.on_failure(error)
+            self.plan.router.on_failure(error)
         return Status(Code.INTERNAL, f"internal error: {type(error).__name__}")
 
     def abort(self) -> None:
@@ -397,8 +420,10 @@ class Call:
             return
         self.over = True
         if self.deadline is not None:
-            self._plan.router.deadlines.discard(self)
-        self._plan.method.handled[self._code_for_leaving()] += 1
+            self.plan.router.deadlines.discard(self)
+        status = self._status_for_leaving()
+        self.plan.method.handled[status.code] += 1
+        self.report(UNARY, self.body, status, self._began)
         self._leave_queue()
         if hasattr(self, "_work"):
             self._work.cancel()
@@ -408,26 +433,34 @@ class Call:
         self.over = True
         del self._work  # breaks a reference cycle
         self._end = getattr(self, "_end", status)
-        method = self._plan.method
+        method = self.plan.method
         if self.deadline is not None:
-            self._plan.router.deadlines.discard(self)
-        method.handled[self._code_for_leaving() if status is CANCELED else status.code] += 1
+            self.plan.router.deadlines.discard(self)
+        counted = self._status_for_leaving() if status is CANCELED else status
+        method.handled[counted.code] += 1
+        if self.plan.router.taps:
+            self.report(CLOSED, self.body, counted, self._began)
         if method.timing is not None:
             timing = method.timing.ok if status is OK else method.timing.failed
             timing.observe(perf_counter() - self._began)
 
-    def _code_for_leaving(self) -> Code:
-        """Return the code under which to count a call whose client has gone.
+    def report(self, phase: int, request: bytes, result: bytes | Status, began: float) -> None:
+        """Pass a step of this call to each `Tap`. `began` is a time of `perf_counter`."""
+        for tap in self.plan.router.taps:
+            tap(self, phase, request, result, perf_counter() - began)
+
+    def _status_for_leaving(self) -> Status:
+        """Return the status under which to count a call whose client has gone.
 
         A client that times out resets its stream just like one that cancels. Its timer started
         first, so the reset usually arrives before the deadline here. Alerts ignore cancellations.
         """
-        if self.deadline is None or self._plan.method.name in _ENDLESS_METHODS:
-            return Code.CANCELLED
-        left_s = self.deadline - self._plan.router.deadlines.after(0)
+        if self.deadline is None or self.plan.method.name in _ENDLESS_METHODS:
+            return CANCELED
+        left_s = self.deadline - self.plan.router.deadlines.after(0)
         timeout_s = perf_counter() - self._began + left_s
         timed_out = left_s <= min(timeout_s / 10, GIVE_UP_MARGIN_S)
-        return Code.DEADLINE_EXCEEDED if timed_out else Code.CANCELLED
+        return CONTEXT_DEADLINE_EXCEEDED if timed_out else CANCELED
 
     def _leave_queue(self) -> None:
         if (on_cancel := getattr(self, "on_cancel", None)) is not None:

@@ -10,9 +10,11 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from kvstore.api.errors import EtcdError, Status
+from kvstore.pb.monitor_pb2 import REQUEST
 from kvstore.server.client_port.calls import CANCELED, OK, Call
 from kvstore.server.client_port.messages import framed
 from kvstore.server.containment import contain, contained
@@ -67,10 +69,11 @@ class Batch:
     `on_cancel` is called if the call ends before the reply.
     """
 
-    __slots__ = ("_pipeline", "on_cancel", "outcome", "requests")
+    __slots__ = ("_pipeline", "began", "on_cancel", "outcome", "requests")
 
     def __init__(self, pipeline: Pipeline, requests: list[Any]) -> None:
         self.requests = requests
+        self.began = perf_counter()
         self.outcome: list[bytes] | Exception | None = None
         self.on_cancel: Callable[[], None] = nothing
         self._pipeline = pipeline
@@ -162,9 +165,13 @@ class Pipeline:
         batches = self._batches
         duplex = self._duplex
         while batches and (outcome := batches[0].outcome) is not None and not duplex.full:
-            self._unanswered -= len(batches.popleft().requests)
+            batch = batches.popleft()
+            self._unanswered -= len(batch.requests)
             if isinstance(outcome, Exception):
                 raise outcome
+            if self._router.taps:
+                for request, response in zip(batch.requests, outcome, strict=True):
+                    self._call.report(REQUEST, request.SerializeToString(), response, batch.began)
             data = framed(outcome)
             self._call.method.sent += len(outcome)
             self._router.sent_bytes += len(data)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from time import perf_counter
 from typing import TYPE_CHECKING, Any, Protocol
 
 from kvstore.api.errors import EtcdError
-from kvstore.server.client_port.calls import Call, Method
+from kvstore.pb.monitor_pb2 import OPENED
+from kvstore.server.client_port.calls import OK, Call, Method
 from kvstore.server.client_port.messages import NO_MESSAGE, PREFIX_BYTES
 from kvstore.server.http2.sending import Producer
 
@@ -83,6 +85,9 @@ class Requests:
             raise StopAsyncIteration
         await self._router.scheduler.turn()  # one piece of a body may hold 100,000 messages
         request = self._router.parse_streamed(self._method, payload)
+        if self._method.kind == "server_stream":
+            self._call.body = payload
+            self._call.report(OPENED, payload, OK, perf_counter())
         await self._admit(request)
         return request
 
@@ -103,19 +108,24 @@ class Requests:
             messages = (messages,)
         await self._pipe.send(messages)
         self._method.sent += len(messages)
-        self._router.sent_bytes += sum(map(len, messages)) + PREFIX_BYTES * len(messages)
+        size = sum(map(len, messages)) + PREFIX_BYTES * len(messages)
+        self._router.sent_bytes += size
+        self._call.sent_bytes += size
 
     def push(self, pieces: Sequence[bytes], number: int) -> Awaitable[None] | None:
         """Send the pieces of `number` length-prefixed messages without waiting. If the stream is
         full, return an awaitable that completes when it is writable again."""
         self._method.sent += number
-        self._router.sent_bytes += sum(map(len, pieces))
+        size = sum(map(len, pieces))
+        self._router.sent_bytes += size
+        self._call.sent_bytes += size
         return self._pipe.push(pieces)
 
     def produce(self, producer: Producer) -> Awaitable[None] | None:
         """Like `push`, for one response that is read from a producer."""
         self._method.sent += 1
         self._router.sent_bytes += producer.size
+        self._call.sent_bytes += producer.size
         return self._pipe.produce(producer)
 
     def window(self) -> int:

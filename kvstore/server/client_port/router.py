@@ -8,6 +8,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
+from time import perf_counter
 from typing import Any, Final, Protocol, cast
 
 from google.protobuf.message import DecodeError
@@ -21,6 +22,7 @@ from kvstore.api.errors import (
     EtcdError,
     Status,
 )
+from kvstore.pb.monitor_pb2 import OPENED
 from kvstore.server.client_port.calls import (
     CANCELED,
     OK,
@@ -30,6 +32,7 @@ from kvstore.server.client_port.calls import (
     Method,
     Plan,
     StreamKind,
+    Tap,
     parse_timeout,
 )
 from kvstore.server.client_port.messages import MAX_RECV_BYTES, PREFIX_BYTES, check_size
@@ -91,6 +94,7 @@ class GrpcRouter:
         slow_call_s, on_slow_call: ``on_slow_call(call, request, response or None, seconds)`` is
             called after each unary call that took longer than ``slow_call_s``. The request is None
             if it could not be parsed.
+        taps: one for each monitor.
         max_recv_bytes: longest message that is accepted.
         deadlines: ends the calls whose deadline has passed.
         broken_rules: error code -> number of HTTP/2 connections that ended because their client
@@ -130,6 +134,7 @@ class GrpcRouter:
         self.await_failover = await_failover
         self.slow_call_s = slow_call_s
         self.on_slow_call = on_slow_call
+        self.taps: list[Tap] = []
         self.max_recv_bytes = max_recv_bytes
         self.on_failure = on_failure
         self.deadlines = Deadlines()
@@ -444,9 +449,12 @@ class GrpcRouter:
 
         Raises EtcdError. In any case, `close_stream` must follow.
         """
-        plan = call._plan
+        plan = call.plan
         plan.method.started += 1
         self._streams[call] = None
+        call.sent_bytes = 0
+        if self.taps and not call.has_one_request:  # otherwise `Requests` reports it with its keys
+            call.report(OPENED, b"", OK, perf_counter())
         if self._stopped:
             raise EtcdError(STOPPED)
         (plan.calls or self._check_plan(plan, self._stream_clients))[0] += 1

@@ -16,7 +16,14 @@ import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from kvstore.api.errors import AUTH_OLD_REVISION, PERMISSION_DENIED, Code, EtcdError, Status
+from kvstore.api.errors import (
+    AUTH_OLD_REVISION,
+    INVALID_AUTH_TOKEN,
+    PERMISSION_DENIED,
+    Code,
+    EtcdError,
+    Status,
+)
 from kvstore.pb import rpc_pb2
 from kvstore.server.apply.users import Users
 from kvstore.server.auth.checks import RULES, Access
@@ -171,6 +178,17 @@ class Callers:
             return ""
         return identity.user if identity else ""
 
+    def name_of(self, call: Call) -> str:
+        """Like `user_of`, but for display only: it neither checks nor renews the token."""
+        token = call.credentials
+        if token is None:
+            return call.common_name
+        identified = getattr(call, "identified", None)
+        return identified[0].user if identified else self._users.store.tokens.owner(token)
+
+    def is_root(self, user: str) -> bool:
+        return self._users.store.permissions.of(user).root
+
     def may_read(self, user: str, key: bytes, end: bytes | None) -> bool:
         return self._users.store.permissions.may_read(user, key, end)
 
@@ -191,7 +209,7 @@ class Callers:
             return
         identity = self.identify(call)
         # Root needs no key permission here, so even its outdated JWT will do.
-        is_root = identity is not None and self._users.store.permissions.of(identity.user).root
+        is_root = identity is not None and self.is_root(identity.user)
         if not is_root and not all(self.reader(call, key) for key in keys):
             is_outdated = identity is not None and identity.revision != self.revision
             raise EtcdError(AUTH_OLD_REVISION if is_outdated else PERMISSION_DENIED)
@@ -229,6 +247,25 @@ class Callers:
                 raise EtcdError(PERMISSION_DENIED)
 
         return check_after_wait
+
+    def check_root(self, call: Call) -> Callable[[], None]:
+        """Require the role root, and return the check for each later response of the call.
+
+        That check fails once the user has lost the role or the password. The token may expire.
+        """
+        user = self.user_of(call)
+        hashed = self.password_of(user)
+
+        def check_later() -> None:
+            if self.on and not (user and self.password_of(user) == hashed):
+                raise EtcdError(INVALID_AUTH_TOKEN)
+            if self.on and not self.is_root(user):
+                raise EtcdError(PERMISSION_DENIED)
+
+        check_later()
+        if self.on and self.grants(call) is None:  # the JWT may be from before a new password
+            raise EtcdError(AUTH_OLD_REVISION)
+        return check_later
 
     def catch_up(self) -> asyncio.Future[None]:
         """Return a future that is done once this member has applied all committed changes."""

@@ -11,6 +11,7 @@ from kvstore.server.apply.parse import parse_txn
 from kvstore.server.client_port.calls import StreamKind, Timing
 from kvstore.server.client_port.router import GrpcRouter
 from kvstore.server.config.config import Config
+from kvstore.server.services import monitor
 from kvstore.server.services.auth import AuthService
 from kvstore.server.services.cluster import ClusterService
 from kvstore.server.services.core import Core
@@ -33,6 +34,7 @@ TXN_PATH: Final = "/etcdserverpb.KV/Txn"
 ON_LEARNER: Final[dict[str, Callable[[Any], bool]]] = {
     "/etcdserverpb.Maintenance/Status": lambda request: True,
     "/etcdserverpb.Maintenance/Snapshot": lambda stream: True,
+    monitor.PATH: lambda stream: True,
     RANGE_PATH: lambda request: bool(request.serializable),
 }
 """Requests that a learner serves; it refuses all others (GEN-15)."""
@@ -57,7 +59,8 @@ class Services:
 def register_services(router: GrpcRouter, config: Config, core: Core, services: Services) -> None:
     queues = WaitQueues(core, services.kv, services.lease)
     register(router, "KV", services.kv, RangeStreamService(core))
-    register(router, "Watch", WatchService(core))
+    watches = WatchService(core)
+    register(router, "Watch", watches)
     register(router, "Lease", services.lease)
     register(router, "Cluster", services.cluster)
     register(router, "Maintenance", services.maintenance, DowngradeService(core), services.snapshot)
@@ -65,6 +68,7 @@ def register_services(router: GrpcRouter, config: Config, core: Core, services: 
     register(router, "v3lockpb.Lock", LockService(core, queues))
     register(router, "v3electionpb.Election", ElectionService(core, queues))
     register(router, "grpc.health.v1.Health", services.health)
+    register(router, "kvstorepb.Monitor", monitor.MonitorService(core, router, watches))
     # This parser counts the operations in the raw bytes, before it builds any messages.
     router.methods[TXN_PATH].parse = partial(parse_txn, max_txn_ops=core.max_txn_ops)
     router.methods[TXN_PATH].fast_path = services.kv.fast_txn

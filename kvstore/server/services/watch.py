@@ -10,11 +10,13 @@ import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable
 from functools import partial
+from time import perf_counter
 from typing import Final
 
-from kvstore.api.errors import EtcdError
+from kvstore.api.errors import EtcdError, Status
+from kvstore.pb.monitor_pb2 import REQUEST
 from kvstore.pb.rpc_pb2 import WatchRequest
-from kvstore.server.client_port.calls import Call
+from kvstore.server.client_port.calls import OK, Call
 from kvstore.server.client_port.requests import Requests
 from kvstore.server.containment import contain, contained
 from kvstore.server.scheduling.scheduler import Wakeup, Work
@@ -32,6 +34,7 @@ class WatchService:
     """Serves many watches on one bidirectional stream (WCH-01)."""
 
     def __init__(self, core: Core) -> None:
+        self.streams: dict[Call, WatchStream] = {}
         self._core = core
         self._pending: deque[StreamSender] = deque()
         self._sending = Wakeup(core.scheduler, Work.WATCHES, self._send)
@@ -44,20 +47,26 @@ class WatchService:
         stream.guards_resumption = call.metadata("content-type") is not None
         rights = StreamRights(self._core.callers, call, stream)
         try:
+            self.streams[call] = stream
             async for request in requests:
-                await self._serve(request, stream, rights)
+                began = perf_counter()
+                status = await self._serve(request, stream, rights)
+                if call.plan.router.taps:
+                    call.report(REQUEST, request.SerializeToString(), status, began)
                 while stream.crowded:
                     # Responses to requests are queued without limit, so stop reading from a
                     # client that does not read them.
                     await sender.taken()
             await self._core.loop.create_future()
         finally:
+            self.streams.pop(call, None)
             rights.close()
             sender.close()
 
     async def _serve(
         self, request: WatchRequest, stream: WatchStream, rights: StreamRights
-    ) -> None:
+    ) -> Status:
+        """Serve a request. Return why it was denied, or OK."""
         member = self._core.member
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
@@ -66,15 +75,16 @@ class WatchService:
                 await rights.check(request)
             except EtcdError as error:
                 stream.refuse(refusal(error), member.applied_term)
-            else:
-                term = member.applied_term
-                now = self._core.loop.time()
-                at_once = self._core.scheduler.has_time()
-                stream.create(request.create_request, term, now, at_once=at_once)
+                return error.status
+            term = member.applied_term
+            now = self._core.loop.time()
+            at_once = self._core.scheduler.has_time()
+            stream.create(request.create_request, term, now, at_once=at_once)
         elif kind == "cancel_request":
             stream.cancel(request.cancel_request.watch_id)
         elif kind == "progress_request":
             stream.progress(member.applied_term)
+        return OK
 
     def schedule(self, sender: StreamSender) -> None:
         """Schedule the sending of a stream's queued responses.

@@ -134,6 +134,20 @@ class ResponseQueue:
         the queue."""
         return len(self.queue) >= self._min_capacity
 
+    def oldest_unsent(self) -> dict[Watcher, int]:
+        """Return the revision from which each watcher that is behind has yet to get its events."""
+        oldest = {
+            each: each.backlog.first if each.backlog and each.backlog.first else each.next_revision
+            for each in self.watchers.values()
+            if not each.synced
+        }
+        for watcher, _, events in reversed(self.queue):
+            if watcher is not None and not isinstance(events, Reply):
+                oldest[watcher] = events.first
+        if self.producer is not None:
+            oldest[self.producer.watcher] = self.producer.backlog.first
+        return oldest
+
     def push(self, watcher: Watcher | None, reply: bytes, kind: Reply) -> None:
         """Queue a response without events, regardless of the limits."""
         if not self._closed:

@@ -16,6 +16,7 @@ from kvstore.cluster.proxies.rpcs.streams import (
     Socket,
     StartCall,
     Stream,
+    with_origin,
 )
 
 _HEADER_BYTES: Final = 1024 * 1024
@@ -126,7 +127,7 @@ async def relay(client: Socket, member: Socket, start: StartCall, first: bytes) 
                 return None
             if head.get(b"upgrade").lower() == b"websocket":
                 await _stop(readers)
-                return await _tunnel(downstream, upstream, head)
+                return await _tunnel(downstream, upstream, with_origin(head, client[1]))
             step = asyncio.create_task(_exchange(downstream, upstream, head, start))
             # Continue if the member closes, since its response may not be forwarded yet.
             await asyncio.wait([step, readers[0]], return_when=asyncio.FIRST_COMPLETED)

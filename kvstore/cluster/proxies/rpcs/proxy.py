@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
+from kvstore.api.metadata import OBSERVER
 from kvstore.cluster.credentials.security import Certificates
 from kvstore.cluster.proxies.links.listener import Listener
 from kvstore.cluster.proxies.links.loop_thread import LoopThread
@@ -19,14 +20,12 @@ from kvstore.cluster.proxies.rpcs.connections import Accepted, Connections
 from kvstore.cluster.proxies.rpcs.control import Control
 from kvstore.cluster.proxies.rpcs.gate import Gate
 from kvstore.cluster.proxies.rpcs.own_user import OwnUser
-from kvstore.cluster.proxies.rpcs.streams import Head, Stream
+from kvstore.cluster.proxies.rpcs.streams import Head, Stream, with_origin
 from kvstore.cluster.proxies.rpcs.tls import Contexts
 from kvstore.system.limits import OPEN_MAX, raise_open_files
 
 PROGRAM: Final = "program"
 """The caller name under which calls to the advertised ports are recorded."""
-OBSERVER: Final = b"kvstore-observer"
-"""The start of the User-Agent with which a client asks to be exempt from faults on calls."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,9 +148,9 @@ class CallProxy(Control):
         connection = Connection(caller, member.name, partial(connections.reset, writer))
 
         def start(head: Head, downstream: Stream, upstream: Stream) -> Coroutine[Any, Any, None]:
-            is_observer = head.get(b"user-agent").startswith(OBSERVER)
+            is_observer = head.get(b"user-agent").startswith(OBSERVER.encode())
             shared = self._unaffected if is_observer else self._spared.get(caller, self._shared)
-            return Call(shared, connection, head, downstream, upstream).run()
+            return Call(shared, connection, with_origin(head, writer), downstream, upstream).run()
 
         session = writer.get_extra_info("ssl_object")
         context = self._tls.for_dialing(session) if self._tls and session else None

@@ -1,0 +1,139 @@
+"""The Monitor service: records calls for ``kvstore monitor``, which fetches them in batches.
+
+The member only redacts and copies; the monitor parses, filters and describes. A monitor that stops
+fetching fills its own buffer, and from then on its calls are only counted.
+"""
+
+import time
+from collections import deque
+from collections.abc import Callable
+from itertools import batched
+from typing import Any, Final
+
+from kvstore.api.errors import Code, EtcdError, Status
+from kvstore.pb import monitor_pb2
+from kvstore.server.client_port.calls import OK, Call
+from kvstore.server.client_port.requests import Requests, single_request
+from kvstore.server.client_port.router import GrpcRouter, SendMessages
+from kvstore.server.scheduling.scheduler import Work
+from kvstore.server.services.core import Core
+from kvstore.server.services.redaction import redact, redacted_types
+from kvstore.server.services.watch import WatchService
+
+PATH: Final = "/kvstorepb.Monitor/Monitor"
+MAX_MONITORS: Final = 16
+BUFFER_BYTES: Final = 8 << 20
+"""Memory for the calls that wait for one monitor."""
+CALL_BYTES: Final = 350
+"""Estimated memory of a waiting call, without its messages."""
+RESPONSE_BYTES: Final = 512 << 10
+"""Buffered bytes that go into one response. Encoding them takes about a millisecond."""
+VALUES_BYTES: Final = 64 << 10
+"""Longest message that keeps its values, for a monitor that has asked for them."""
+WATCH_KEY_BYTES: Final = 256
+_WATCHES_PER_STEP: Final = 1000
+_WITH_VALUES: Final = ("etcdserverpb.KV", "v3electionpb.Election")
+_COLUMNS: Final = [field.name for field in monitor_pb2.Calls.DESCRIPTOR.fields]
+TOO_MANY: Final = Status(
+    Code.RESOURCE_EXHAUSTED, f"this member has {MAX_MONITORS} monitors already; stop one of them"
+)
+
+
+class Buffer:
+    """The calls that one monitor has yet to fetch."""
+
+    def __init__(self, name_of: Callable[[Call], str], own_agent: str | None, values: bool) -> None:
+        """Leave out the calls with `own_agent`: they come from the monitor's own process."""
+        self._name_of = name_of
+        self._own_agent = own_agent and own_agent.encode()
+        self._values = values
+        self._rows: deque[tuple[Any, ...]] = deque()
+        self._sizes: deque[int] = deque()
+        self._bytes = self._lost = 0
+
+    def add(
+        self, call: Call, phase: int, request: bytes, result: bytes | Status, seconds: float
+    ) -> None:
+        """Record a call (`calls.Tap`)."""
+        plan = call.plan
+        if plan.path == PATH or plan.metadata.get(b"user-agent", 0) == self._own_agent:
+            return
+        if self._bytes >= BUFFER_BYTES:
+            self._lost += 1
+            return
+        status, response = (OK, result) if isinstance(result, bytes) else (result, b"")
+        request_bytes = len(request)
+        response_bytes = call.sent_bytes if phase == monitor_pb2.CLOSED else len(response)
+        whole_bytes = VALUES_BYTES if self._values and plan.method.service in _WITH_VALUES else 0
+        request_type, response_type = redacted_types(plan.path)
+        if request_bytes > whole_bytes:
+            request = redact(request_type, request)
+        if len(response) > whole_bytes:
+            response = redact(response_type, response)
+        self._rows.append((
+            phase, time.time(), seconds, plan.path, self._name_of(call), call.origin, status.code,
+            status.message, request, response, request_bytes, response_bytes,
+        ))  # fmt: skip
+        size = CALL_BYTES + len(request) + len(response) + len(status.message)
+        self._sizes.append(size)
+        self._bytes += size
+
+    def move_to(self, response: monitor_pb2.MonitorResponse) -> None:
+        """Move the oldest calls into a response."""
+        rows = []
+        keep_bytes = max(self._bytes - RESPONSE_BYTES, 0)
+        while self._bytes > keep_bytes:
+            rows.append(self._rows.popleft())
+            self._bytes -= self._sizes.popleft()
+        for name, column in zip(_COLUMNS, zip(*rows, strict=True), strict=False):
+            getattr(response.calls, name).extend(column)
+        response.time = time.time()
+        response.waiting = len(self._rows)
+        response.lost, self._lost = self._lost, 0
+
+
+class MonitorService:
+    def __init__(self, core: Core, router: GrpcRouter, watches: WatchService) -> None:
+        self._core = core
+        self._router = router
+        self._watches = watches
+
+    async def monitor(self, call: Call, requests: Requests, send: SendMessages) -> None:
+        """Answer each request with the calls since the one before."""
+        core = self._core
+        await core.local_read()  # a member that replays its log may not know all users yet
+        request = await single_request(requests)
+        check = core.callers.check_root(call)
+        if len(self._router.taps) >= MAX_MONITORS:
+            raise EtcdError(TOO_MANY)
+        buffer = Buffer(core.callers.name_of, call.metadata("user-agent"), request.values)
+        self._router.taps.append(buffer.add)
+        try:
+            while request is not None:
+                response = monitor_pb2.MonitorResponse(member_id=core.member.raft.id)
+                if request.watches:
+                    await self._list_watches(response)
+                check()
+                buffer.move_to(response)
+                await send(response.SerializeToString())
+                request = await anext(requests, None)
+        finally:
+            self._router.taps.remove(buffer.add)
+
+    async def _list_watches(self, response: monitor_pb2.MonitorResponse) -> None:
+        core = self._core
+        for call, stream in list(self._watches.streams.items()):
+            user = core.callers.name_of(call)
+            listed = response.watches.add(
+                user=user, address=call.origin, sent_bytes=call.sent_bytes
+            )
+            unsent = stream.oldest_unsent()
+            after_newest = core.store.revision + 1
+            watchers = list(stream.watchers.values())
+            for step in batched(watchers, _WATCHES_PER_STEP, strict=False):
+                for each in step:
+                    end = b"" if each.end == each.key + b"\0" else each.end or b"\0"
+                    listed.key.append(each.key[:WATCH_KEY_BYTES])
+                    listed.range_end.append(end[:WATCH_KEY_BYTES])
+                    listed.behind.append(after_newest - unsent.get(each, after_newest))
+                await core.scheduler.turn(Work.BACKGROUND)
