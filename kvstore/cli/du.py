@@ -7,7 +7,7 @@ from dataclasses import asdict, replace
 from typing import Any, Final
 
 from kvstore.cli.actions import Action, BadArguments, Invocation, option
-from kvstore.cli.meter import human_bytes, progress_on
+from kvstore.cli.meter import progress_on
 from kvstore.client import AsyncClient
 from kvstore.client.history import REPLAY_OPTIONS
 from kvstore.client.settings import Settings
@@ -16,7 +16,7 @@ from kvstore.server.snapshot.progress import Progress
 from kvstore.system.console import encode_word
 from kvstore.text.printable import printable
 from kvstore.text.table import table
-from kvstore.text.words import count
+from kvstore.text.words import count, human_bytes
 
 
 async def _measure(settings: Settings, prefix: bytes, rows: int, progress: Progress) -> Usage:

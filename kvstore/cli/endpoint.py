@@ -11,11 +11,11 @@ from kvstore.cli import field_output
 from kvstore.cli.actions import Action, Failed, Invocation, option, switch
 from kvstore.cli.connection import explain
 from kvstore.cli.global_flags import integer
-from kvstore.cli.meter import human_bytes
 from kvstore.cli.output import Table, as_lines, boolean, duration
 from kvstore.cli.roll_call import Withheld, not_asked
 from kvstore.client import Client, ClientError, PermissionDenied
 from kvstore.pb import rpc_pb2
+from kvstore.text.words import human_bytes
 
 
 class _Probe(NamedTuple):

@@ -1,20 +1,17 @@
-"""Progress bars for terminals, which are erased at the end, and sizes for people."""
+"""Progress bars for terminals, which are erased at the end."""
 
 from __future__ import annotations
 
-import math
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from typing import TYPE_CHECKING, Final, NoReturn, TextIO
+from typing import TYPE_CHECKING, NoReturn, TextIO
 
 from kvstore.cli.terminal import unguarded
 from kvstore.server.snapshot.progress import Progress, unreported
 
 if TYPE_CHECKING:
     from tqdm import tqdm
-
-_UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def progress_bar(stream: TextIO, step: str, total: int, unit: str = "") -> tqdm[NoReturn]:
@@ -58,12 +55,3 @@ def progress_on(stream: TextIO | None, unit: str = "") -> Iterator[Progress]:
 
     with ExitStack() as shown:
         yield report
-
-
-def human_bytes(size: int) -> str:
-    """Return a size as etcd's tools print it: units of 1000, one decimal below 10."""
-    if size < 10:
-        return f"{size} B"
-    unit = int(math.log10(size)) // 3
-    value = math.floor(size / 1000**unit * 10 + 0.5) / 10
-    return f"{value:.1f} {_UNITS[unit]}" if value < 10 else f"{value:.0f} {_UNITS[unit]}"

@@ -5,42 +5,24 @@ import contextlib
 import json
 import math
 import sys
-from argparse import ArgumentTypeError, Namespace
-from collections.abc import Iterator, Sequence
-from datetime import datetime
+from argparse import Namespace
+from collections.abc import Sequence
 from time import monotonic
 from typing import Any, Final
 
-from kvstore.api.rpcs import method_names
 from kvstore.cli import output
 from kvstore.cli.actions import Action, BadArguments, Failed, Invocation, option, switch
-from kvstore.cli.meter import human_bytes
 from kvstore.client.settings import Settings
-from kvstore.dashboard.calls.call import Call, Filter
+from kvstore.dashboard.calls import words
+from kvstore.dashboard.calls.call import Call, Filter, methods_in
 from kvstore.dashboard.calls.feed import CannotMonitor, Feed
-from kvstore.dashboard.calls.totals import MAX_DISTINCT
+from kvstore.dashboard.calls.totals import ROWS
 from kvstore.dashboard.monitor.cluster import ClusterMonitor
 from kvstore.dashboard.observer import as_observer
 from kvstore.system.console import encode_word
 from kvstore.system.stop_signals import on_signals
 from kvstore.text import quantities
 from kvstore.text.table import table
-from kvstore.text.words import count, duration
-
-ROWS: Final = 20
-_TOTALS: Final = (
-    "CALLS", "ERRORS", "BYTES", "TIME", "P99", "CLIENT", "CONNS", "METHOD", "DISTINCT", "KEYS",
-)  # fmt: skip
-_WATCHES: Final = ("WATCHES", "STREAMS", "BEHIND", "SENT", "CLIENT", "KEYS")
-
-
-def _methods(text: str) -> list[str]:
-    names = {name.lower(): name for name in method_names()}
-    try:
-        return [names[word.strip().lower()] for word in text.split(",")]
-    except KeyError as error:
-        known = ", ".join(sorted(names.values()))
-        raise ArgumentTypeError(f"{error} is not a method; the methods are {known}") from None
 
 
 def _monitor(call: Invocation) -> None:
@@ -79,23 +61,14 @@ async def _follow(settings: Settings, selected: Filter, options: Namespace) -> N
 
 
 def _show(calls: Sequence[Call], notices: Sequence[str], options: Namespace) -> None:
-    records = () if options.summary else (call.record() for call in calls)
+    calls = () if options.summary else calls
     if options.write_out == "json":
-        lines = [json.dumps({"type": "call"} | record) for record in records]
-        lines += [json.dumps({"type": "notice", "text": text}) for text in notices]
-        output.write("\n".join(lines))
+        records = [{"type": "call"} | call.record() for call in calls]
+        records += [{"type": "notice", "text": text} for text in notices]
+        output.write("\n".join(map(json.dumps, records)))
     else:
-        output.write("\n".join(map(_line, records)))
+        output.write("\n".join(map(words.line, calls)))
         sys.stderr.writelines(f"! {text}\n" for text in notices)
-
-
-def _line(call: dict[str, Any]) -> str:
-    time = datetime.fromtimestamp(call["time"]).time().isoformat("milliseconds")
-    start = f"{time} {call['member']} {call['client']} {call['method']} {call['request']}".rstrip()
-    if call["phase"] == "opened":
-        return start
-    size = human_bytes(call["request_bytes"] + call["response_bytes"])
-    return f"{start} → {call['outcome']} ({duration(call['seconds'] * 1e9)}, {size})"
 
 
 def _show_totals(totals: dict[str, Any], options: Namespace) -> None:
@@ -103,45 +76,8 @@ def _show_totals(totals: dict[str, Any], options: Namespace) -> None:
         output.write(json.dumps({"type": "totals"} | totals))
     else:
         gap = "" if options.summary else "\n"
-        output.write(gap + "\n\n".join(_paragraphs(totals)))
-
-
-def _paragraphs(totals: dict[str, Any]) -> Iterator[str]:
-    summary = f"{count(totals['calls'], 'call')} in {totals['seconds']:.1f} s."
-    gaps = totals["incomplete"]
-    yield f"{summary} These totals are incomplete: {gaps}." if gaps else summary
-    if totals["rows"]:
-        yield table([_TOTALS, *map(_total_cells, totals["rows"])])
-    if omitted := totals["omitted_rows"]:
-        yield f"{count(omitted, 'smaller row')} left out; --limit shows more."
-    if totals["watches"]:
-        yield table([_WATCHES, *map(_watch_cells, totals["watches"])])
-
-
-def _total_cells(row: dict[str, Any]) -> list[str]:
-    times = (row["seconds"], row["p99_seconds"])
-    return [
-        f"{row['calls']:,}",
-        f"{row['errors']:,}",
-        human_bytes(row["bytes"]),
-        *(duration(each * 1e9) if each else "-" for each in times),
-        row["client"],
-        _distinct(row["connections"]),
-        row["method"],
-        _distinct(row["distinct_keys"]),
-        row["keys"],
-    ]
-
-
-def _distinct(number: int) -> str:
-    if number >= MAX_DISTINCT:
-        return f"{number:,}+"
-    return f"{number:,}" if number else "-"
-
-
-def _watch_cells(row: dict[str, Any]) -> list[str]:
-    counts = (f"{row[name]:,}" for name in ("watches", "streams", "behind"))
-    return [*counts, human_bytes(row["sent_bytes"]), row["client"], row["keys"]]
+        tables = map(table, words.tables(totals).values())
+        output.write("\n\n".join([gap + words.summary(totals), *tables]))
 
 
 ACTIONS: Final = {
@@ -162,7 +98,7 @@ ACTIONS: Final = {
             switch("--summary", text="print only the totals"),
             option(
                 "--method",
-                type=_methods,
+                type=methods_in,
                 action="extend",
                 metavar="NAME",
                 text="select calls of these methods, such as Range,Txn",

@@ -3,7 +3,7 @@
 import contextlib
 import json
 import socket
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable
 from dataclasses import asdict, replace
 from functools import partial
 from pathlib import Path
@@ -16,6 +16,7 @@ from kvstore import client
 from kvstore.client.settings import Settings
 from kvstore.dashboard import authorization, edits, events, history, keys, logs, objects
 from kvstore.dashboard.arguments import Arguments, Json, Refused, text
+from kvstore.dashboard.calls import page as calls_page
 from kvstore.dashboard.catalogue import Faults
 from kvstore.dashboard.diff import diff
 from kvstore.dashboard.faults import Experiments
@@ -81,6 +82,10 @@ class Dashboard:
             "count-leased": leases.count,
             "usage": self._usage,
         }
+        self._streams: dict[str, Callable[[Arguments], AsyncGenerator[Json]]] = {
+            "events": partial(events.live, store),
+            "calls": partial(calls_page.live, observer, self._monitor),
+        }
         self._writes: dict[str, Call] = {
             "put": partial(edits.put, store),
             "delete": partial(edits.delete, store),
@@ -96,7 +101,7 @@ class Dashboard:
     def application(self) -> web.Application:
         app = web.Application(middlewares=[_checked], client_max_size=MAX_BODY_BYTES)
         app.router.add_get("/", self._page)
-        app.router.add_post("/api/events", self._events)
+        app.router.add_post("/api/{name:events|calls}", self._stream)
         app.router.add_post("/api/{name}", self._call)
         for path in STATIC.iterdir():
             if path.suffix in _TYPES:  # the system's MIME types are wrong on some machines
@@ -159,9 +164,9 @@ class Dashboard:
             raise Refused(404, "There is no such call.")
         return web.json_response(await call(arguments))
 
-    async def _events(self, request: web.Request) -> web.StreamResponse:
-        """Stream one line of JSON per batch of events. For a slow page, more events are skipped."""
-        batches = events.live(self._store, await self._arguments(request))
+    async def _stream(self, request: web.Request) -> web.StreamResponse:
+        """Stream one line of JSON per batch. For a slow page, more events or calls are skipped."""
+        batches = self._streams[request.match_info["name"]](await self._arguments(request))
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
         with contextlib.suppress(ConnectionError):
             await response.prepare(request)
@@ -173,6 +178,8 @@ class Dashboard:
                 rolled_back = isinstance(error, client.RolledBack)
                 last = {"error": str(_refusal(error, "events")), "rolled_back": rolled_back}
                 await response.write(json.dumps(last).encode() + b"\n")
+            except Refused as error:
+                await response.write(json.dumps({"error": str(error)}).encode() + b"\n")
         return response
 
 

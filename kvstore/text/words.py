@@ -1,5 +1,6 @@
 """Format numbers and untrusted text for reports and the terminal."""
 
+import math
 import re
 from typing import Final
 
@@ -10,6 +11,7 @@ _CONTROL: Final = re.compile(
     r"[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff]"
 )
 """Characters that move the cursor, reverse the text after them, or cannot be encoded."""
+_UNITS: Final = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 
 
 def printable(text: str | bytes, limit: int | None = None) -> str:
@@ -50,6 +52,15 @@ def duration(ns: float) -> str:
     if ns >= 999.5e6:
         return f"{ns / 1e9:.1f} s"
     return f"{ns / 1e6:.0f} ms" if ns >= 9.5e6 else f"{round(ns / 1e6, 3):.2g} ms"
+
+
+def human_bytes(size: int) -> str:
+    """Return a size as etcd's tools print it: units of 1000, one decimal below 10."""
+    if size < 10:
+        return f"{size} B"
+    unit = int(math.log10(size)) // 3
+    value = math.floor(size / 1000**unit * 10 + 0.5) / 10
+    return f"{value:.1f} {_UNITS[unit]}" if value < 10 else f"{value:.0f} {_UNITS[unit]}"
 
 
 def quoted(data: bytes, limit: int = 60) -> str:

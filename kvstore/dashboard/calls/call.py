@@ -1,5 +1,6 @@
 """One call that a member has reported: its keys, its description, and the filters on it."""
 
+from argparse import ArgumentTypeError
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, Final, NamedTuple
@@ -10,7 +11,7 @@ from kvstore.api import summaries
 from kvstore.api.describe import describe
 from kvstore.api.errors import Code
 from kvstore.api.operations import READS, Operation, Span, Txn
-from kvstore.api.rpcs import Rpc, find_rpc
+from kvstore.api.rpcs import Rpc, find_rpc, method_names
 from kvstore.api.sentences import listed, request_words, result_words
 from kvstore.pb import monitor_pb2
 from kvstore.text.printable import as_text, printable
@@ -128,8 +129,8 @@ class Call:
             "method": self.rpc.name,
             "phase": monitor_pb2.Phase.Name(self.phase).lower(),
             "keys": [printable(as_text(span.key)) for span in dict.fromkeys(self.spans())],
-            "request": _short(self._request_words()),
-            "outcome": _short(self._outcome_words()),
+            "request": self.request_words(),
+            "outcome": self.outcome_words(),
             "code": Code(self.code).name,
             "failed": self.failed,
             "succeeded": self.succeeded,
@@ -138,7 +139,7 @@ class Call:
             "response_bytes": self.response_bytes,
         }
 
-    def _request_words(self) -> str:
+    def request_words(self) -> str:
         request = self.request
         words = [_STEPS.get(self.phase, ""), self.watch_request]
         if self.summary is not None:
@@ -152,9 +153,9 @@ class Call:
             words += [_lease_words(request), _option(request, "keys")]
         elif not self.watch_request:
             words.append(printable(describe(request)))
-        return " ".join(filter(None, words))
+        return _short(" ".join(filter(None, words)))
 
-    def _outcome_words(self) -> str:
+    def outcome_words(self) -> str:
         response = self.response
         details = [printable(self.error)]
         if response is not None and (summary := self.summary) is not None:
@@ -168,7 +169,8 @@ class Call:
             ended_ttl = 0 if self.phase == monitor_pb2.REQUEST else -1
             has_ended = getattr(response, "TTL", None) == ended_ttl
             details.append("the lease has ended" if has_ended else _lease_words(response))
-        return ": ".join(filter(None, [Code(self.code).name, ", ".join(filter(None, details))]))
+        code = Code(self.code).name
+        return _short(f"{code}: {text}") if (text := ", ".join(filter(None, details))) else code
 
 
 def _result_words(part: Operation | Txn) -> str:
@@ -190,6 +192,16 @@ def _option(message: Any, name: str) -> str:
 
 def _short(text: str) -> str:
     return text if len(text) <= MAX_WORDS else f"{text[:MAX_WORDS]}…"
+
+
+def methods_in(text: str) -> list[str]:
+    """Parse a list of methods with commas, in any case."""
+    names = {name.lower(): name for name in method_names()}
+    try:
+        return [names[word] for word in text.lower().replace(",", " ").split()]
+    except KeyError as error:
+        known = ", ".join(sorted(names.values()))
+        raise ArgumentTypeError(f"{error} is not a method; the methods are {known}") from None
 
 
 @dataclass(frozen=True, slots=True)

@@ -135,14 +135,12 @@ class Feed:
     def totals(self, limit: int) -> dict[str, Any]:
         """Return the object of ``-w json`` for all calls that have been read."""
         missing = sorted(self._gaps | {each.source.name for each in self._members if each.missing})
-        gaps = [f"{count(self._lost, 'call')} lost"] if self._lost else []
-        gaps += [f"{name} was missing" for name in missing]
         streams = [stream for each in self._members for stream in each.watches]
         return self._totals.report(limit) | {
             "seconds": monotonic() - self._began,
             "lost": self._lost,
             "missing": missing,
-            "incomplete": ", ".join(gaps),
+            "complete": not (self._lost or missing),
             "watches": open_watches(streams, self._selected),
         }
 

@@ -14,6 +14,8 @@ from kvstore.dashboard.calls.groups import MAX_NAMES, Path, common_name, group_o
 from kvstore.pb import monitor_pb2
 from kvstore.text.printable import as_text, printable
 
+ROWS: Final = 20
+"""The rows that a report shows by default."""
 MAX_ROWS: Final = 2000
 """Beyond this many rows, groups are merged more eagerly."""
 MAX_DISTINCT: Final = 1000

@@ -60,6 +60,18 @@ export async function call(name, body = {}, {quiet = false, signal} = {}) {
   return response;
 }
 
+// Yield the objects of a response with one on each line.
+export async function* messages(response) {
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  for (let rest = ""; ; ) {
+    const {value, done} = await reader.read().catch(() => ({done: true}));
+    if (done) throw new Refusal(0, {error: "The connection to the dashboard's process has ended."});
+    const lines = (rest + value).split("\n");
+    rest = lines.pop();
+    for (const line of lines) yield JSON.parse(line);
+  }
+}
+
 export function showCommand(command) {
   app.command = command;
   draw();

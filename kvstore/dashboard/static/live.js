@@ -1,6 +1,6 @@
 // The live page: changes as they happen, newest first.
 
-import {app, call, Latest, post, Refusal, showCommand} from "./api.js";
+import {app, call, Latest, messages, post, Refusal, showCommand} from "./api.js";
 import {draw, h} from "./dom.js";
 import {address} from "./route.js";
 import {clock, counted, number, visible} from "./text.js";
@@ -23,17 +23,6 @@ let rolledBack = false;
 let connected = false;
 let entered = false;
 let serial = 0;
-
-async function* messages(response) {
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  for (let rest = ""; ; ) {
-    const {value, done} = await reader.read().catch(() => ({done: true}));
-    if (done) throw new Refusal(0, {error: "The connection to the dashboard's process has ended."});
-    const lines = (rest + value).split("\n");
-    rest = lines.pop();
-    for (const line of lines) yield JSON.parse(line);
-  }
-}
 
 const sizeOf = (gap) => gap.puts + gap.deletes;
 const numbered = (row) => ({...row, id: (serial += 1)});

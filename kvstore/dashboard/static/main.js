@@ -2,6 +2,7 @@
 
 import {app, call, keepPinging} from "./api.js";
 import * as breakIt from "./break.js";
+import * as calls from "./calls.js";
 import * as cluster from "./cluster.js";
 import {draw, h, mount} from "./dom.js";
 import * as keys from "./keys.js";
@@ -15,7 +16,7 @@ import {button, closeDialog, command, dialog, dialogView} from "./widgets.js";
 const POLL_MS = 1000;
 // A page has title and view(), and may have enter(parameters), leave(), tick() and restored().
 // After a restore the same revisions name other changes, so every page gives up what it has read.
-const pages = {cluster, keys, live, leases, space, break: breakIt};
+const pages = {cluster, keys, live, leases, space, calls, break: breakIt};
 let shown = null;
 
 const offered = () => Object.keys(pages).filter((page) => page !== "break" || app.session?.faults);
