@@ -30,7 +30,7 @@ from kvstore.server.mvcc.range import PART_BYTES
 from kvstore.server.node import conf_changes, member, proposals, request
 from kvstore.server.peer import streams
 from kvstore.server.scheduling import scheduler
-from kvstore.server.services import auth, lanes, reader, snapshot
+from kvstore.server.services import auth, lanes, monitor, reader, snapshot
 from kvstore.server.watch import budget, queue, stream, unsynced
 
 SKIPPED_NESTING = 500
@@ -158,6 +158,10 @@ _QUEUES: list[Row] = [
      "", "Catching up pauses until the client reads more"),
     ("Past events that a watch stream collects for its next responses", size(unsynced.HELD_BYTES),
      "", "A [backlog](streams.md#backlogs) comes in several responses"),
+    ("Concurrent [monitors](commands.md#monitoring-calls)", monitor.MAX_MONITORS, "",
+     monitor.TOO_MANY),
+    ("Calls that wait for one monitor", size(monitor.BUFFER_BYTES), "",
+     "The monitor loses further calls, and says how many"),
     ("Concurrent snapshots", snapshot.MAX_SNAPSHOTS, "", _WAITS),
     ("Time that a client may stall a snapshot download", time(snapshot.STALL_S), "",
      _STALLED),

@@ -25,6 +25,8 @@ _PARTS: Final = re.compile(rb"[/:]*[^/:]+|[/:]+")
 _MAX_PARTS: Final = 8
 _RESOURCE: Final = re.compile(rb"/registry/(?:[^/]*\.[^/]*/|services/)?[^/]+(?=/)")
 """The folder in which kube-apiserver stores one resource."""
+_HEX_LETTERS: Final = re.compile(rb"[a-f]{6,}")
+"""A hexadecimal id may happen to have no digit."""
 _FROM_FIRST_ID: Final = re.compile(rb"[0-9*].*", re.DOTALL)
 
 
@@ -36,7 +38,7 @@ def group_of(span: Span) -> tuple[Path, list[bytes]]:
     parts = _PARTS.findall(key)
     if len(parts) > _MAX_PARTS:
         parts[_MAX_PARTS - 1 :] = [b"".join(parts[_MAX_PARTS - 1 :])]
-    return tuple(key_shape(part, b"*") for part in parts), parts
+    return tuple(key_shape(_HEX_LETTERS.sub(b"0", part), b"*") for part in parts), parts
 
 
 def _prefix_of(span: Span) -> bytes:

@@ -128,7 +128,7 @@ def test_every_call_that_the_member_counts_is_listed_however_it_ends(tmp_path):
     polled = {"Status", "MemberList", "Monitor", "Check", "HashKV", "Range"}
 
     def handled():
-        samples = scrape(member.endpoint)
+        samples = scrape(member.endpoint).samples
         counts = Counter()
         for (name, labels), value in samples.items():
             if name == "grpc_server_handled_total":
@@ -225,7 +225,7 @@ def test_keys_values_and_names_stay_text(single, etcd):
 def test_a_watch_whose_client_does_not_read_is_behind(single, etcd):
     port = int(single.endpoints[0].rpartition(":")[2])
     stalled = {"create_request": {"key": base64.b64encode(b"big").decode()}}
-    with LineStream(port, "/v3/watch", stalled) as stream, etcd.watch("jobs/", prefix=True):
+    with LineStream(port, "/v3/watch", stalled) as stream, etcd.mirror("jobs/"):
         stream.result()
         for _ in range(60):
             etcd.put("big", bytes(1 << 20))
@@ -314,7 +314,8 @@ def test_clients_behind_the_fault_proxy_are_named_and_no_fault_hits_the_monitor(
     )
     with Cluster(1, tmp_path / "cluster", links=False, call_faults=True) as cluster:
         cluster.start()
-        with cluster.fail("Range") as fault, monitor(cluster.endpoints, "a") as running:
+        fault = cluster.fail("no-leader", method="Range")
+        with monitor(cluster.endpoints, "a") as running:
             words = [sys.executable, "-u", script, cluster.endpoints[0], "--password=secret"]
             with subprocess.Popen(words, stdin=subprocess.PIPE) as shop:
                 running.wait_for('"Put"', 2)
@@ -402,15 +403,38 @@ def test_with_tls_and_users_only_root_monitors_and_clients_have_their_names(tmp_
             with cluster.client(2, user="ann", password="a", timeout_s=WAIT_S) as ann:
                 ann.put("k", "")
                 ann.get("k")
-                with ann.watch("k"):
+                with ann.mirror("k"):
                     totals = running.stop()
             assert {(c["member"], c["user"]) for c in running.records("call")} == {("m2", "ann")}
     assert totals["complete"]
     assert [each["client"][:4] for each in totals["watches"]] == ["ann@"]
 
 
+def test_a_jwt_names_its_user_and_one_from_before_a_new_password_cannot_monitor(tmp_path):
+    (tmp_path / "key").write_bytes(bytes(range(64)))
+    flags = [*FAST_LOGIN, f"--auth-token=jwt,priv-key={tmp_path / 'key'},sign-method=HS256"]
+    with Cluster(1, tmp_path / "cluster", links=False, users={"ann": "a"}, flags=flags) as cluster:
+        cluster.start()
+        login = rpc_pb2.AuthenticateRequest(name="root", password="root")
+        token = Rpcs(cluster.channel(0))["Auth/Authenticate"](login).token
+        root = cluster.client(timeout_s=WAIT_S)
+        with monitor(cluster.endpoints, "--user=root:root", "--method=Put") as running:
+            # This outdates every JWT, but a monitor that runs goes on.
+            root.call("Auth/RoleAdd", rpc_pb2.AuthRoleAddRequest(name="new"))
+            cluster.client(user="ann", password="a", timeout_s=WAIT_S).put("k", "")
+            assert running.stop()["complete"]
+            assert [call["user"] for call in running.records("call")] == ["ann"]
+        change = rpc_pb2.AuthUserChangePasswordRequest(name="root", password="new")
+        root.call("Auth/UserChangePassword", change)
+        with (
+            pytest.raises(grpc.RpcError, match="revision of auth store is old"),
+            raw_monitor(cluster.channel(0), token=token),
+        ):
+            pass
+
+
 def test_a_password_does_not_travel_in_plain_text_to_an_advertised_address(tmp_path):
-    with Cluster(2, tmp_path, links=False, users={}, flags=FAST_LOGIN) as cluster:
+    with Cluster(2, tmp_path, links=False, users={"ann": "a"}, flags=FAST_LOGIN) as cluster:
         cluster.start()
         partial = run(cluster.endpoints[0], "--user=root:root", "--for=0.1")
         advised = run(cluster.endpoints, "--user=root:root", "--for=0.1")

@@ -23,10 +23,10 @@ def test_calls_totals_and_watches_appear_without_the_dashboards_own_polls(ui, cl
     expect(lines).to_have_count(200)
     row = page.get_by_label("Totals").get_by_role("row").filter(has_text="orders/*")
     expect(row.locator("[data-label=CALLS]")).to_have_text("250")
-    with client.watch("jobs/", prefix=True):
+    with client.mirror("jobs/"):
         expect(page.get_by_label("Open watches")).to_contain_text("range jobs/ (1)")
     expect(page.get_by_label("Open watches")).to_have_count(0)
-    expect(page.get_by_label("Totals")).not_to_contain_text("Status")
+    expect(page.get_by_label("Totals")).not_to_contain_text("MemberList")
 
 
 @ON_ONE_SERVER
