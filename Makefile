@@ -23,7 +23,7 @@ BINARY ?=
 # A module stays on one worker, so that its shared cluster starts only once.
 PYTEST := $(BIN)/python -m pytest -n auto --dist loadfile --no-loadscope-reorder
 SHORT := --shard -m 'not medium and not long'
-CORE := tests/raft $(addprefix tests/server/,storage mvcc apply auth lease members identity node watch)
+CORE := tests/raft $(addprefix tests/server/,storage mvcc apply auth lease membership identity node watch)
 # Tests start thousands of processes. Each starts in half the time if modules stay compiled.
 unexport PYTHONDONTWRITEBYTECODE
 
