@@ -5,4 +5,5 @@ from typing import Final
 OBSERVER: Final = "kvstore-observer"
 """The start of the User-Agent with which a client asks to be exempt from faults on calls."""
 ORIGIN: Final = b"kvstore-origin"
-"""The header in which a fault proxy passes on its client's address."""
+HTTP_ORIGIN: Final = b"grpc-metadata-" + ORIGIN
+"""The header in which a fault proxy passes on its client's address, for gRPC and for JSON."""

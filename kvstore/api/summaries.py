@@ -26,7 +26,8 @@ def of_request(request: Any, *, values: bool = True) -> Operation | Txn | None:
             action = Action.COUNT if request.count_only else Action.GET
             return Operation(action, request.key, request.range_end, revision=request.revision)
         case "PutRequest":
-            value = value_words(request.key, request.value) if values else ""
+            has_value = values and not request.ignore_value
+            value = value_words(request.key, request.value) if has_value else ""
             return Operation(Action.PUT, request.key, b"", value, request.lease)
         case "DeleteRangeRequest":
             return Operation(Action.DELETE, request.key, request.range_end)

@@ -7,7 +7,7 @@ import math
 import sys
 from argparse import Namespace
 from collections.abc import Sequence
-from time import monotonic
+from time import monotonic, time
 from typing import Any, Final
 
 from kvstore.cli import output
@@ -64,11 +64,11 @@ def _show(calls: Sequence[Call], notices: Sequence[str], options: Namespace) -> 
     calls = () if options.summary else calls
     if options.write_out == "json":
         records = [{"type": "call"} | call.record() for call in calls]
-        records += [{"type": "notice", "text": text} for text in notices]
+        records += [{"type": "notice", "time": time(), "text": text} for text in notices]
         output.write("\n".join(map(json.dumps, records)))
     else:
         output.write("\n".join(map(words.line, calls)))
-        sys.stderr.writelines(f"! {text}\n" for text in notices)
+        sys.stderr.writelines(f"{words.notice(text)}\n" for text in notices)
 
 
 def _show_totals(totals: dict[str, Any], options: Namespace) -> None:

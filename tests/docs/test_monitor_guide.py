@@ -39,7 +39,7 @@ def test_the_loop_of_reads_is_found_and_fixed(terminal):
     (before, _), (after, _) = before_and_after(terminal, "Find a loop of reads")
     # The monitor may begin and end in the middle of an order.
     assert before["Range", "prices/*"] == pytest.approx(40 * before["Put", "orders/*"], abs=40)
-    assert after["Range", "range prices/"] == pytest.approx(after["Put", "orders/*"], abs=1)
+    assert after["Range", "prefix prices/"] == pytest.approx(after["Put", "orders/*"], abs=1)
     assert ("Range", "prices/*") not in after
 
 
@@ -47,4 +47,4 @@ def test_the_polling_client_is_found_and_fixed(terminal):
     (before, no_watches), (after, [watch]) = before_and_after(terminal, "Find a polling client")
     assert before["Range", "config/stop"] > 1
     assert ("Range", "config/stop") not in after
-    assert (no_watches, watch["keys"]) == ([], "range config/ (1)")
+    assert (no_watches, watch["keys"]) == ([], "prefix config/ (1)")

@@ -21,7 +21,7 @@ MAX_WORDS: Final = 600
 """Most characters for a request, and for an outcome."""
 _FINITE_STREAMS: Final = ("RangeStream", "Snapshot")
 _STEPS: Final = {monitor_pb2.OPENED: "opens", monitor_pb2.CLOSED: "ends"}
-_READ_OPTIONS: Final = ("limit", "count_only", "keys_only", "serializable")
+_OPTIONS: Final = ("limit", "count_only", "keys_only", "serializable", "prev_kv")
 
 
 class Client(NamedTuple):
@@ -43,6 +43,8 @@ class Call:
     """A row of `monitor_pb2.Calls`. Its messages are parsed only as far as they are needed."""
 
     member: str
+    values: bool
+    """Whether the monitor has asked for values."""
     client: Client
     phase: monitor_pb2.Phase
     time: float
@@ -85,7 +87,7 @@ class Call:
 
     @cached_property
     def summary(self) -> Operation | Txn | None:
-        is_whole = len(self.request_data) == self.request_bytes
+        is_whole = self.values and len(self.request_data) == self.request_bytes
         return summaries.of_request(self.request, values=is_whole) if self.request_data else None
 
     @property
@@ -144,7 +146,7 @@ class Call:
         words = [_STEPS.get(self.phase, ""), self.watch_request]
         if self.summary is not None:
             words.append(request_words(self.summary))
-            words += [_option(request, name) for name in _READ_OPTIONS]
+            words += [_option(request, name) for name in _OPTIONS]
         elif spans := self.spans():
             words.append(keys_words(*spans[0]))
             watch = request.create_request if self.watch_request else None
@@ -160,6 +162,8 @@ class Call:
         details = [printable(self.error)]
         if response is not None and (summary := self.summary) is not None:
             has_written = summaries.complete(summary, response)
+            if isinstance(summary, Operation) and getattr(self.request, "keys_only", False):
+                summary.pairs = ()  # their values would seem to be empty
             parts = summary.parts(all_branches=False) if isinstance(summary, Txn) else [summary]
             results = [text for each in parts if (text := _result_words(each))]
             details.append(listed(results, len(results)))
@@ -201,7 +205,9 @@ def methods_in(text: str) -> list[str]:
         return [names[word] for word in text.lower().replace(",", " ").split()]
     except KeyError as error:
         known = ", ".join(sorted(names.values()))
-        raise ArgumentTypeError(f"{error} is not a method; the methods are {known}") from None
+        raise ArgumentTypeError(
+            f"{error} is not a method (a get is a Range); use {known}"
+        ) from None
 
 
 @dataclass(frozen=True, slots=True)

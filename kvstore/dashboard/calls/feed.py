@@ -233,7 +233,9 @@ class Feed:
             c.request, c.response, c.request_bytes, c.response_bytes, strict=True,
         )  # fmt: skip
         name = member.source.name
-        calls = [call for row in rows if self._selected.selects(call := Call(name, *row))]
+        calls = [
+            call for row in rows if self._selected.selects(call := Call(name, self._values, *row))
+        ]
         for call in calls:
             self._totals.add(call)
         return calls

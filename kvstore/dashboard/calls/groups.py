@@ -21,7 +21,9 @@ MAX_NAMES: Final = 10
 _TOP_FOLDERS: Final = 10
 """The factor for top folders, which usually name programs or kinds of data."""
 _MAX_KEY_BYTES: Final = 200
-_PARTS: Final = re.compile(rb"[/:]*[^/:]+|[/:]+")
+_FOLDERS: Final = re.compile(rb"/*[^/]+|/+")
+_FIELDS: Final = re.compile(rb":*[^:]+|:+")
+"""The parts of a key without a slash. In other keys, a colon may belong to an address."""
 _MAX_PARTS: Final = 8
 _RESOURCE: Final = re.compile(rb"/registry/(?:[^/]*\.[^/]*/|services/)?[^/]+(?=/)")
 """The folder in which kube-apiserver stores one resource."""
@@ -30,24 +32,26 @@ _HEX_LETTERS: Final = re.compile(rb"[a-f]{6,}")
 _FROM_FIRST_ID: Final = re.compile(rb"[0-9*].*", re.DOTALL)
 
 
-def group_of(span: Span) -> tuple[Path, list[bytes]]:
-    """Return the path of a span's group, and the parts of its name."""
-    key = _prefix_of(span)[:_MAX_KEY_BYTES]
+def group_of(key: bytes) -> tuple[Path, list[bytes]]:
+    """Return the path of a key's group, and the parts of its name."""
+    key = key[:_MAX_KEY_BYTES]
     if resource := _RESOURCE.match(key):
         return (resource[0], b"/*"), [resource[0], b"/*"]
-    parts = _PARTS.findall(key)
+    parts = (_FOLDERS if b"/" in key else _FIELDS).findall(key)
     if len(parts) > _MAX_PARTS:
         parts[_MAX_PARTS - 1 :] = [b"".join(parts[_MAX_PARTS - 1 :])]
     return tuple(key_shape(_HEX_LETTERS.sub(b"0", part), b"*") for part in parts), parts
 
 
-def _prefix_of(span: Span) -> bytes:
-    """Return a span's key. For a later page of a prefix, return that prefix."""
+def start_of(span: Span) -> tuple[str, bytes]:
+    """Return a span's kind, and the key that stands for it. A page of a prefix counts as that."""
     if span.end[-1:] > b"\0":
         prefix = span.end[:-1] + bytes([span.end[-1] - 1])
         if span.key.startswith(prefix):
-            return prefix
-    return b"" if span == (b"\0", b"\0") else span.key
+            return "prefix", prefix
+    if span == (b"\0", b"\0"):
+        return "all keys", b""
+    return "from" if span.end else "", span.key
 
 
 def common_name(one: list[bytes], other: list[bytes]) -> list[bytes]:

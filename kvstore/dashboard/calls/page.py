@@ -46,7 +46,7 @@ async def live(
                 totals = feed.totals(ROWS)
                 yield {
                     "command": command,
-                    "lines": [f"! {e}" if isinstance(e, str) else words.line(e) for e in newest],
+                    "lines": [e if isinstance(e, str) else words.line(e) for e in newest],
                     "summary": words.summary(totals),
                     "tables": words.tables(totals),
                 }
@@ -54,6 +54,6 @@ async def live(
                 due = monotonic() + REFRESH_S
                 while monotonic() < due:
                     calls, notices = await feed.read()
-                    newest.extendleft([*calls[-LINES:], *notices])
+                    newest.extendleft([*calls[-LINES:], *map(words.notice, notices)])
     except (ArgumentTypeError, CannotMonitor) as error:
         raise Refused(400, f"Cannot monitor: {error}.") from None

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from kvstore.api.operations import Span
 from kvstore.api.sentences import listed
 from kvstore.dashboard.calls.call import Call, Client, Filter
-from kvstore.dashboard.calls.groups import MAX_NAMES, Path, common_name, group_of, merge
+from kvstore.dashboard.calls.groups import MAX_NAMES, Path, common_name, group_of, merge, start_of
 from kvstore.pb import monitor_pb2
 from kvstore.text.printable import as_text, printable
 
@@ -27,7 +27,7 @@ _GROWTH: Final = 1.02
 class RowId(NamedTuple):
     client: Path
     method: str
-    is_range: bool
+    kind: str
     keys: Path
 
 
@@ -90,8 +90,9 @@ class Totals:
         if len(self._rows) >= MAX_ROWS:
             while self._merge(max_names) > MAX_ROWS // 2 and max_names:
                 max_names //= 2
-        path, name = group_of(span)
-        row_id = RowId(_path_of(client), method, bool(span.end), path)
+        kind, key = start_of(span)
+        path, name = group_of(key)
+        row_id = RowId(_path_of(client), method, kind, path)
         if (row := self._rows.get(row_id)) is None:
             row = self._rows[row_id] = Row(name)
         elif row.name != name:
@@ -158,7 +159,7 @@ def _record(row_id: RowId, row: Row) -> dict[str, Any]:
         "client": _client_words(row_id.client, row.addresses),
         "connections": len(row.addresses),
         "method": row_id.method,
-        "keys": f"range {name or '*'}" if row_id.is_range else name,
+        "keys": f"{row_id.kind} {name}" if row_id.kind and name else row_id.kind or name,
         "distinct_keys": len(row.keys),
         "calls": row.calls,
         "errors": row.errors,
@@ -172,7 +173,12 @@ def open_watches(
     streams: Iterable[tuple[Client, monitor_pb2.WatchStream]], selected: Filter
 ) -> list[dict[str, Any]]:
     """Return one record for each client that has watches, the furthest behind first."""
-    streams = [each for each in streams if selected.selects_client(each[0])]
+    streams = [
+        (client, stream)
+        for client, stream in streams
+        if selected.selects_client(client)
+        and any(map(selected.selects_span, map(Span, stream.key, stream.range_end, strict=True)))
+    ]
     paths = merge(_path_of(client) for client, _ in streams)
     by_client = defaultdict[Path, list[monitor_pb2.WatchStream]](list)
     for client, stream in streams:
@@ -186,15 +192,14 @@ def open_watches(
                 if selected.selects_span(Span(key, end)):
                     groups.count(Client("", ""), "", Span(key, end))
                     behind.append(lag)
-        if behind:
-            rows = groups.report(MAX_ROWS)["rows"]
-            names = (f"{row['keys']} ({row['calls']:,})" for row in rows)
-            records.append({
-                "client": _client_words(path, {stream.address for stream in own}),
-                "streams": len(own),
-                "watches": len(behind),
-                "behind": max(behind),
-                "sent_bytes": sum(stream.sent_bytes for stream in own),
-                "keys": listed(names, len(rows)),
-            })  # fmt: skip
+        rows = groups.report(MAX_ROWS)["rows"]
+        names = (f"{row['keys']} ({row['calls']:,})" for row in rows)
+        records.append({
+            "client": _client_words(path, {stream.address for stream in own}),
+            "streams": len(own),
+            "watches": len(behind),
+            "behind": max(behind),
+            "sent_bytes": sum(stream.sent_bytes for stream in own),
+            "keys": listed(names, len(rows)),
+        })  # fmt: skip
     return sorted(records, key=lambda each: (each["behind"], each["watches"]), reverse=True)

@@ -1,5 +1,6 @@
 """The lines and tables that the terminal and the page both show."""
 
+import time
 from datetime import datetime
 from typing import Any, Final
 
@@ -13,12 +14,20 @@ _WATCHES: Final = "WATCHES STREAMS BEHIND SENT CLIENT KEYS"
 
 
 def line(call: Call) -> str:
-    time = datetime.fromtimestamp(call.time).time().isoformat("milliseconds")
-    start = f"{time} {call.member} {call.client} {call.rpc.name} {call.request_words()}".rstrip()
+    ended = _clock(call.time)
+    start = f"{ended} {call.member} {call.client} {call.rpc.name} {call.request_words()}".rstrip()
     if call.phase == monitor_pb2.OPENED:
         return start
     size = human_bytes(call.request_bytes + call.response_bytes)
     return f"{start} → {call.outcome_words()} ({duration(call.seconds * 1e9)}, {size})"
+
+
+def notice(text: str) -> str:
+    return f"! {_clock(time.time())} {text}"
+
+
+def _clock(unix_time: float) -> str:
+    return datetime.fromtimestamp(unix_time).time().isoformat("milliseconds")
 
 
 def summary(totals: dict[str, Any]) -> str:
@@ -26,7 +35,9 @@ def summary(totals: dict[str, Any]) -> str:
     if omitted := totals["omitted_rows"]:
         sentences.append(f"The table leaves out {count(omitted, 'smaller row')}.")
     gaps = [f"the monitor lost {count(totals['lost'], 'call')}"] if totals["lost"] else []
-    if gaps := gaps + [f"{name} was missing" for name in totals["missing"]]:
+    if missing := totals["missing"]:
+        gaps.append(f"{', '.join(missing)} {'were' if len(missing) > 1 else 'was'} missing")
+    if gaps:
         sentences.append(f"These totals are incomplete: {', and '.join(gaps)}.")
     return " ".join(sentences)
 

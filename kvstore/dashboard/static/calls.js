@@ -44,7 +44,7 @@ const checkbox = (label, name) =>
 
 function table([label, [headings, ...rows]]) {
   const line = (cells) => h("tr", cells.map((cell, at) => h("td", {"data-label": headings[at]}, cell)));
-  return h("div.card", {key: label}, h("table.stacked.calls", {"aria-label": label},
+  return h("div.card.scrolls", {key: label, tabindex: 0}, h("table.stacked.calls", {"aria-label": label},
     h("thead", h("tr", headings.map((heading) => h("th", heading)))), h("tbody", rows.map(line))));
 }
 
@@ -60,14 +60,14 @@ export function view() {
     h("div.row.controls",
       field("Prefix", filter.prefix, setter("prefix"), {type: "search", placeholder: "all keys"}),
       field("Method", filter.method, setter("method"), {placeholder: "Range,Txn"}),
-      field("Client", filter.client, setter("client"), {placeholder: "user, address or process"}),
+      field("Client", filter.client, setter("client"), {placeholder: "user or process"}),
       field("Slower than", filter["slower-than"], setter("slower-than"), {placeholder: "50ms"}),
       checkbox("Only failures", "failed"), checkbox("Show values", "values"),
       button(frozen ? "Resume" : "Pause", pause), button("Start again", start)),
     alert(monitoring.error),
     h("p.health", {class: state === "Monitoring" ? "ok" : "warn"}, shown ? `${state}: ${shown.summary}` : state),
     h("div.stack", Object.entries(shown?.tables ?? {}).map(table)),
-    h("section.card", {"aria-label": "Latest calls"},
+    h("section.card.scrolls", {"aria-label": "Latest calls", tabindex: 0},
       shown?.lines.length ? h("ol.events.calls", shown.lines.map((line) => h("li", line))) : h("p.dim", "Calls appear here as they end, the newest first.")),
   ];
 }

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from kvstore.api.metadata import HTTP_ORIGIN
 from kvstore.server.client_port.exchange import Field
 
 if TYPE_CHECKING:
@@ -27,4 +28,7 @@ def open_websocket(websocket: Websocket) -> list[Field]:
     for pair in websocket.field(b"cookie").decode("latin-1").split(";"):
         key, _, value = pair.strip().partition("=")
         token = value if key == _COOKIE else token
-    return [(b"authorization", f"{_BEARER} {token}".encode("latin-1"))] if token else []
+    fields = [field for field in websocket.fields if field[0] == HTTP_ORIGIN]
+    if token:
+        fields.append((b"authorization", f"{_BEARER} {token}".encode("latin-1")))
+    return fields

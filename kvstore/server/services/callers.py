@@ -257,7 +257,8 @@ class Callers:
         hashed = self.password_of(user)
 
         def check_later() -> None:
-            if self.on and not (user and self.password_of(user) == hashed):
+            has_new_password = call.credentials is not None and self.password_of(user) != hashed
+            if self.on and (has_new_password or not user):
                 raise EtcdError(INVALID_AUTH_TOKEN)
             if self.on and not self.is_root(user):
                 raise EtcdError(PERMISSION_DENIED)

@@ -66,7 +66,7 @@ class WatchService:
     async def _serve(
         self, request: WatchRequest, stream: WatchStream, rights: StreamRights
     ) -> Status:
-        """Serve a request. Return why it was denied, or OK."""
+        """Serve a request. Return why it has failed, or OK."""
         member = self._core.member
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
@@ -79,8 +79,8 @@ class WatchService:
             term = member.applied_term
             now = self._core.loop.time()
             at_once = self._core.scheduler.has_time()
-            stream.create(request.create_request, term, now, at_once=at_once)
-        elif kind == "cancel_request":
+            return stream.create(request.create_request, term, now, at_once=at_once) or OK
+        if kind == "cancel_request":
             stream.cancel(request.cancel_request.watch_id)
         elif kind == "progress_request":
             stream.progress(member.applied_term)

@@ -23,6 +23,7 @@ from kvstore.server.services.monitor import BUFFER_BYTES, MAX_MONITORS
 from kvstore.testing import Cluster
 from tests.dashboard.calls.running import command, monitor, run
 from tests.dashboard.monitor.shell import HOSTILE, WAIT_S, environment
+from tests.harness import secure
 from tests.harness.endings import ENDINGS, Visitor
 from tests.harness.etcd_programs import etcd_binary
 from tests.harness.http_client import LineStream, ask
@@ -30,6 +31,11 @@ from tests.harness.prometheus import scrape
 
 pytestmark = pytest.mark.medium
 FAST_LOGIN = ["--bcrypt-cost=4"]
+WEBSOCKET = (
+    b"GET /v3/kv/put HTTP/1.1\r\nHost: localhost\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+    b"Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: AAAAAAAAAAAAAAAAAAAAAA==\r\n\r\n"
+)
+WEBSOCKET_PUT = b'\x81\x8f\0\0\0\0{"key": "YQ=="}'
 
 
 @pytest.fixture(scope="module")
@@ -182,6 +188,34 @@ def test_a_stream_appears_when_it_opens_and_ends_and_so_do_its_requests(single, 
         assert not any(call["failed"] for call in running.records("call"))
 
 
+def test_a_watch_that_cannot_start_has_failed(single, etcd):
+    port = int(single.endpoints[0].rpartition(":")[2])
+    etcd.put("a", "")
+    oldest = etcd.put("a", "").header.revision
+    etcd.compact(oldest)
+    watches = [
+        {"key": "YQ==", "start_revision": oldest, "watch_id": 1},
+        {"key": "YQ==", "watch_id": 1},
+        {"key": "eg==", "range_end": "YQ=="},
+        {"key": "YQ==", "start_revision": oldest - 1},
+    ]
+    with monitor(single.endpoints, "--failed") as running:
+        with LineStream(port, "/v3/watch", *({"create_request": each} for each in watches)):
+            running.wait_for("compacted")
+        running.stop()
+        codes = [call["code"] for call in running.records("call")]
+    assert codes == ["ALREADY_EXISTS", "INVALID_ARGUMENT", "OUT_OF_RANGE"]
+
+
+def test_no_value_is_shown_as_empty_unless_it_is(single, etcd):
+    with monitor(single.endpoints, "a") as hidden, monitor(single.endpoints, "--values") as shown:
+        etcd.call("KV/Put", rpc_pb2.PutRequest(key=b"a"))
+        etcd.call("KV/Put", rpc_pb2.PutRequest(key=b"a", ignore_value=True))
+        etcd.get("a", keys_only=True)
+        hidden.stop(), shown.stop()
+        assert [sum('= ""' in line for line in said(each)) for each in (hidden, shown)] == [0, 1]
+
+
 @pytest.mark.parametrize(
     ("flags", "selected"),
     [
@@ -236,7 +270,9 @@ def test_a_watch_whose_client_does_not_read_is_behind(single, etcd):
     assert (row["watches"], row["streams"]) == (2, 2)
     assert 10 < row["behind"] <= 60
     assert row["sent_bytes"] > 1 << 20
-    assert (current["watches"], current["behind"], current["keys"]) == (1, 0, "range jobs/ (1)")
+    assert current["streams"] == 1
+    assert current["sent_bytes"] < 1 << 20
+    assert (current["watches"], current["behind"], current["keys"]) == (1, 0, "prefix jobs/ (1)")
 
 
 def test_the_monitor_follows_members_through_kills_pauses_and_changes(tmp_path):
@@ -307,9 +343,11 @@ def test_a_closed_pipe_ends_the_monitor_quietly(single, etcd):
 def test_clients_behind_the_fault_proxy_are_named_and_no_fault_hits_the_monitor(tmp_path):
     script = tmp_path / "shop.py"
     script.write_text(
-        "import http.client, sys\nfrom kvstore.client import Client\n"
+        "import http.client, socket, sys\nfrom kvstore.client import Client\n"
         "web, etcd = http.client.HTTPConnection(sys.argv[1]), Client(sys.argv[1])\n"
         "web.request('POST', '/v3/kv/put', '{\"key\": \"YQ==\"}')\n"
+        "raw = socket.create_connection((web.host, web.port))\n"
+        f"raw.sendall({WEBSOCKET!r}); raw.recv(999); raw.sendall({WEBSOCKET_PUT!r})\n"
         "etcd.put('a', '')\nsys.stdin.read()\n"
     )
     with Cluster(1, tmp_path / "cluster", links=False, call_faults=True) as cluster:
@@ -318,11 +356,11 @@ def test_clients_behind_the_fault_proxy_are_named_and_no_fault_hits_the_monitor(
         with monitor(cluster.endpoints, "a") as running:
             words = [sys.executable, "-u", script, cluster.endpoints[0], "--password=secret"]
             with subprocess.Popen(words, stdin=subprocess.PIPE) as shop:
-                running.wait_for('"Put"', 2)
+                running.wait_for('"Put"', 3)
             running.stop()
             calls = running.records("call")
             assert not fault.hits
-    assert [(call["process"], call["pid"]) for call in calls] == [("shop.py", shop.pid)] * 2
+    assert [(call["process"], call["pid"]) for call in calls] == [("shop.py", shop.pid)] * 3
 
 
 @pytest.mark.parametrize("values", [False, True])
@@ -408,6 +446,16 @@ def test_with_tls_and_users_only_root_monitors_and_clients_have_their_names(tmp_
             assert {(c["member"], c["user"]) for c in running.records("call")} == {("m2", "ann")}
     assert totals["complete"]
     assert [each["client"][:4] for each in totals["watches"]] == ["ann@"]
+
+
+def test_a_monitor_with_roots_certificate_goes_on_when_authentication_is_enabled(tmp_path):
+    folder = secure.make(tmp_path / "certs")
+    with secure.SecureCluster(1, tmp_path / "cluster", folder, *FAST_LOGIN) as cluster:
+        cluster.start()
+        with monitor(f"https://{cluster.endpoints[0]}", *folder.client_flags("root")) as running:
+            cluster.add_users()
+            running.wait_for("AuthEnable")
+            assert running.stop()["complete"]
 
 
 def test_a_jwt_names_its_user_and_one_from_before_a_new_password_cannot_monitor(tmp_path):

@@ -19,7 +19,9 @@ APP = Client("", "127.0.0.1:5000", "app.py", 7)
 def get(key, end=b"", *, client=APP, seconds=0.001, code=0):
     request = rpc_pb2.RangeRequest(key=key, range_end=end).SerializeToString()
     path = "/etcdserverpb.KV/Range"
-    return Call("m", client, monitor_pb2.UNARY, 0, seconds, path, code, "", request, b"", 10, 5)
+    return Call(
+        "m", False, client, monitor_pb2.UNARY, 0, seconds, path, code, "", request, b"", 10, 5
+    )
 
 
 def report(calls, limit=MAX_ROWS):
@@ -56,6 +58,11 @@ def test_keys_that_differ_only_by_an_id_form_one_group(kind, form):
     assert (name.replace("/10*", "/*"), calls) == (form.format("*"), 200)
 
 
+def test_addresses_with_colons_form_one_group():
+    chance = random.Random(1)
+    assert groups(f"online/{chance.randbytes(6).hex(':')}" for _ in range(99)) == {"online/*": 99}
+
+
 def test_a_few_names_and_a_digit_that_never_varies_stay():
     keys = ["k8s/v1/pods/1", "k8s/v1/pods/2", "config/rate", "config/mode", "job-1", "job-22"]
     assert groups(keys) == {"k8s/v1/pods/*": 2, "config/rate": 1, "config/mode": 1, "job-*": 2}
@@ -69,9 +76,15 @@ def test_the_groups_of_kube_apiserver_are_its_resources():
 
 
 def test_the_pages_of_a_prefix_form_one_group_apart_from_its_keys():
-    calls = [get(b"a/", b"a0"), get(b"a/17\0", b"a0"), get(b"a/1"), get(b"\0", b"\0")]
+    calls = [
+        get(b"a/", b"a0"),
+        get(b"a/17\0", b"a0"),
+        get(b"a/1"),
+        get(b"a", b"z"),
+        get(b"\0", b"\0"),
+    ]
     rows = {row["keys"]: row["calls"] for row in report(calls)["rows"]}
-    assert rows == {"range a/": 2, "a/1": 1, "range *": 1}
+    assert rows == {"prefix a/": 2, "a/1": 1, "all keys": 1, "from a": 1}
 
 
 @given(st.lists(st.text("ab1/:-", min_size=1, max_size=20), min_size=1, max_size=60))

@@ -24,7 +24,7 @@ def test_calls_totals_and_watches_appear_without_the_dashboards_own_polls(ui, cl
     row = page.get_by_label("Totals").get_by_role("row").filter(has_text="orders/*")
     expect(row.locator("[data-label=CALLS]")).to_have_text("250")
     with client.mirror("jobs/"):
-        expect(page.get_by_label("Open watches")).to_contain_text("range jobs/ (1)")
+        expect(page.get_by_label("Open watches")).to_contain_text("prefix jobs/ (1)")
     expect(page.get_by_label("Open watches")).to_have_count(0)
     expect(page.get_by_label("Totals")).not_to_contain_text("MemberList")
 
@@ -60,6 +60,7 @@ def test_keys_stay_text_and_fit_a_phone(ui, client, visit):
     expect(lines.filter(has_text=" Put ")).to_have_count(len(HOSTILE) + 1)
     expect(page.get_by_label("Totals")).to_contain_text("<img src=x onerror=alert(1)>")
     assert page.evaluate("document.documentElement.scrollWidth") <= 390
+    assert page.evaluate("document.documentElement.scrollHeight") < 2 * 800
 
 
 @pytest.mark.parametrize("program", ["etcd"], indirect=True)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import dataclass
 from typing import Any, Final, Protocol
 
-from kvstore.api.metadata import ORIGIN
+from kvstore.api.metadata import HTTP_ORIGIN, ORIGIN
 from kvstore.server.sockets import peer_of
 from kvstore.system.clock import monotonic
 
@@ -40,7 +40,7 @@ class Head:
 def with_origin(head: Head, client: asyncio.StreamWriter) -> Head:
     """Add the client's address to a request, so that a monitor can tell the clients apart."""
     is_grpc = head.get(b"content-type").startswith(b"application/grpc")
-    name = ORIGIN if is_grpc else b"grpc-metadata-" + ORIGIN
+    name = ORIGIN if is_grpc else HTTP_ORIGIN
     address = peer_of(client.get_extra_info("peername"))
     return Head([*head.fields, (name, address.encode())], head.last)
 
