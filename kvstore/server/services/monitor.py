@@ -4,20 +4,20 @@ The member only redacts and copies; the monitor parses, filters and describes. A
 fetching fills its own buffer, and from then on its calls are only counted.
 """
 
-import time
-from collections import deque
+from bisect import bisect_left
 from collections.abc import Callable
 from itertools import batched
+from time import time
 from typing import Any, Final
 
 from kvstore.api.errors import Code, EtcdError, Status
-from kvstore.pb import monitor_pb2
+from kvstore.pb.monitor_pb2 import CLOSED, Calls, MonitorResponse
 from kvstore.server.client_port.calls import OK, Call
 from kvstore.server.client_port.requests import Requests, single_request
 from kvstore.server.client_port.router import GrpcRouter, SendMessages
 from kvstore.server.scheduling.scheduler import Work
 from kvstore.server.services.core import Core
-from kvstore.server.services.redaction import redact, redacted_types
+from kvstore.server.services.redaction import header_and_count, outline, redactors
 from kvstore.server.services.watch import WatchService
 
 PATH: Final = "/kvstorepb.Monitor/Monitor"
@@ -29,11 +29,12 @@ CALL_BYTES: Final = 350
 RESPONSE_BYTES: Final = 512 << 10
 """Buffered bytes that go into one response. Encoding them takes about a millisecond."""
 VALUES_BYTES: Final = 64 << 10
-"""Longest message that keeps its values, for a monitor that has asked for them."""
+"""Longest message that keeps its values, for a monitor that has asked for them. A longer response
+is not even parsed, because it may have hundreds of megabytes."""
 WATCH_KEY_BYTES: Final = 256
 _WATCHES_PER_STEP: Final = 1000
 _WITH_VALUES: Final = ("etcdserverpb.KV", "v3electionpb.Election")
-_COLUMNS: Final = [field.name for field in monitor_pb2.Calls.DESCRIPTOR.fields]
+_COLUMNS: Final = [field.name for field in Calls.DESCRIPTOR.fields]
 TOO_MANY: Final = Status(
     Code.RESOURCE_EXHAUSTED, f"this member has {MAX_MONITORS} monitors already; stop one of them"
 )
@@ -47,48 +48,54 @@ class Buffer:
         self._name_of = name_of
         self._own_agent = own_agent and own_agent.encode()
         self._values = values
-        self._rows: deque[tuple[Any, ...]] = deque()
-        self._sizes: deque[int] = deque()
-        self._bytes = self._lost = 0
+        self._cells: list[Any] = []
+        """The fields of all calls in one list, so that a slice yields a column."""
+        self._ends: list[int] = []
+        """For each call, the value of `_added` after it."""
+        self._added = self._moved = self._lost = 0
 
     def add(
         self, call: Call, phase: int, request: bytes, result: bytes | Status, seconds: float
     ) -> None:
         """Record a call (`calls.Tap`)."""
         plan = call.plan
-        if plan.path == PATH or plan.metadata.get(b"user-agent", 0) == self._own_agent:
+        path = plan.path
+        if path == PATH or plan.metadata.get(b"user-agent", 0) == self._own_agent:
             return
-        if self._bytes >= BUFFER_BYTES:
+        if self._added - self._moved >= BUFFER_BYTES:
             self._lost += 1
             return
         status, response = (OK, result) if isinstance(result, bytes) else (result, b"")
         request_bytes = len(request)
-        response_bytes = call.sent_bytes if phase == monitor_pb2.CLOSED else len(response)
+        response_bytes = len(response)
         whole_bytes = VALUES_BYTES if self._values and plan.method.service in _WITH_VALUES else 0
-        request_type, response_type = redacted_types(plan.path)
+        redact_request, redact_response = redactors(path)
         if request_bytes > whole_bytes:
-            request = redact(request_type, request)
-        if len(response) > whole_bytes:
-            response = redact(response_type, response)
-        self._rows.append((
-            phase, time.time(), seconds, plan.path, self._name_of(call), call.origin, status.code,
+            request = redact_request(request)
+        if response_bytes > VALUES_BYTES and redact_response is not header_and_count:
+            response = outline(response)
+        elif response_bytes > whole_bytes:
+            response = redact_response(response)
+        elif phase == CLOSED:
+            response_bytes = call.sent_bytes
+        self._cells += (
+            phase, time(), seconds, path, self._name_of(call), call.origin, status.code,
             status.message, request, response, request_bytes, response_bytes,
-        ))  # fmt: skip
-        size = CALL_BYTES + len(request) + len(response) + len(status.message)
-        self._sizes.append(size)
-        self._bytes += size
+        )  # fmt: skip
+        self._added += CALL_BYTES + len(request) + len(response) + len(status.message)
+        self._ends.append(self._added)
 
-    def move_to(self, response: monitor_pb2.MonitorResponse) -> None:
+    def move_to(self, response: MonitorResponse) -> None:
         """Move the oldest calls into a response."""
-        rows = []
-        keep_bytes = max(self._bytes - RESPONSE_BYTES, 0)
-        while self._bytes > keep_bytes:
-            rows.append(self._rows.popleft())
-            self._bytes -= self._sizes.popleft()
-        for name, column in zip(_COLUMNS, zip(*rows, strict=True), strict=False):
-            getattr(response.calls, name).extend(column)
-        response.time = time.time()
-        response.waiting = len(self._rows)
+        if ends := self._ends:
+            calls = min(bisect_left(ends, self._moved + RESPONSE_BYTES) + 1, len(ends))
+            width = len(_COLUMNS)
+            for index, name in enumerate(_COLUMNS):
+                getattr(response.calls, name).extend(self._cells[index : calls * width : width])
+            self._moved = ends[calls - 1]
+            del ends[:calls], self._cells[: calls * width]
+        response.time = time()
+        response.waiting = len(ends)
         response.lost, self._lost = self._lost, 0
 
 
@@ -110,7 +117,7 @@ class MonitorService:
         self._router.taps.append(buffer.add)
         try:
             while request is not None:
-                response = monitor_pb2.MonitorResponse(member_id=core.member.raft.id)
+                response = MonitorResponse(member_id=core.member.raft.id)
                 if request.watches:
                     await self._list_watches(response)
                 check()
@@ -120,7 +127,7 @@ class MonitorService:
         finally:
             self._router.taps.remove(buffer.add)
 
-    async def _list_watches(self, response: monitor_pb2.MonitorResponse) -> None:
+    async def _list_watches(self, response: MonitorResponse) -> None:
         core = self._core
         for call, stream in list(self._watches.streams.items()):
             user = core.callers.name_of(call)

@@ -2,9 +2,12 @@
 
 A message is parsed as a type that lacks those fields, and serialized again. So protobuf's C code
 does all the work, and a new text field is removed unless `api.describe` lists it as harmless.
+Parsing is slow compared with a whole get, so the most frequent messages avoid it.
 """
 
-from functools import cache
+import re
+from collections.abc import Callable
+from functools import cache, partial
 from typing import Final
 
 from google.protobuf.descriptor import FileDescriptor
@@ -16,17 +19,49 @@ from google.protobuf.message_factory import GetMessageClass
 from kvstore.api.describe import SHOWN, TEXT_TYPES
 from kvstore.api.rpcs import find_rpc
 
+type Redact = Callable[[bytes], bytes]
+
 _POOL: Final = DescriptorPool()
+_OUTLINE: Final = re.compile(rb"\x0a.(?:[\x08\x10\x18\x20][\x80-\xff]*+.)*+", re.DOTALL)
+"""The tag and the length of a header, and then varints with the field numbers 1 to 4."""
 
 
 @cache
-def redacted_types(path: str) -> tuple[type[Message], type[Message]]:
-    """Return the types with which to `redact` the request and the response of an RPC."""
+def redactors(path: str) -> tuple[Redact, Redact]:
+    """Return the functions that redact the request and the response of an RPC."""
     rpc = find_rpc(path[1:])
-    return _redacted_type(rpc.request), _redacted_type(rpc.response)
+    return _redactor(rpc.request), _redactor(rpc.response)
 
 
-def redact(kind: type[Message], data: bytes) -> bytes:
+def outline(response: bytes) -> bytes:
+    """Return a response's header and the numbers that follow it, such as ``deleted``."""
+    found = _OUTLINE.match(response)
+    return found[0] if found else b""
+
+
+def header_and_count(response: bytes) -> bytes:
+    """Reduce a RangeResponse of this member. Unless it is only a header, it ends with its count."""
+    header_end = response[1] + 2
+    count_at = len(response) - 2
+    while response[count_at] >= 0x80:
+        count_at -= 1
+    return response[:header_end] + response[count_at:] if count_at >= header_end else response
+
+
+def _redactor(kind: type[Message]) -> Redact:
+    match kind.DESCRIPTOR.name:
+        case "RangeRequest" | "LeaseKeepAliveRequest" | "LeaseKeepAliveResponse":
+            return bytes  # they have nothing to remove
+        case "RangeResponse":
+            return header_and_count
+        case "PutResponse":
+            return outline
+    _add(kind.DESCRIPTOR.file)
+    reduced = _POOL.FindMessageTypeByName(kind.DESCRIPTOR.full_name)
+    return partial(_parse_as, GetMessageClass(reduced))
+
+
+def _parse_as(kind: type[Message], data: bytes) -> bytes:
     """Return a message without the fields that `kind` lacks. A malformed one becomes empty."""
     try:
         message = kind.FromString(data)
@@ -34,11 +69,6 @@ def redact(kind: type[Message], data: bytes) -> bytes:
         return b""
     message.DiscardUnknownFields()
     return message.SerializeToString()
-
-
-def _redacted_type(kind: type[Message]) -> type[Message]:
-    _add(kind.DESCRIPTOR.file)
-    return GetMessageClass(_POOL.FindMessageTypeByName(kind.DESCRIPTOR.full_name))
 
 
 @cache
