@@ -28,7 +28,7 @@ CORE := tests/raft $(addprefix tests/server/,storage mvcc apply auth lease membe
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help cluster chaos tools quick test test-long test-upgrade test-kube test-patroni test-large docs site conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz bench floods leaks restart-memory growth failover rolling clean
+.PHONY: help cluster chaos tools quick test test-long test-upgrade test-kube test-patroni test-large docs site conformance lint format proto sim days differential mutants drawn-mutants constraints hunts fuzz bench bench-monitor floods leaks restart-memory growth failover rolling clean
 
 help:
 	@echo "Use:"
@@ -57,6 +57,7 @@ help:
 	@echo
 	@echo "Measure, side by side with etcd:"
 	@echo "  make bench         throughput and CPU time (ARGS=--quick, --json-api or --tls; most gRPC loads need ETCD_BENCHMARK=/path/to/it)"
+	@echo "  make bench-monitor  cost of kvstore monitor, without etcd (ARGS='--against CHECKOUT' counts instructions)"
 	@echo "  make growth        cost of a call as keys and members grow"
 	@echo "  make floods        a quiet client during floods; elections and stalls during bulk work"
 	@echo "  make leaks         memory after 5,000 and 50,000 calls or connections of each kind"
@@ -219,6 +220,9 @@ test-large: $(VENV)/installed-test
 
 bench: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.etcd_loads $(ARGS)
+
+bench-monitor: $(VENV)/installed-test
+	$(BIN)/python -m tests.bench.monitor $(ARGS)
 
 floods: $(VENV)/installed-test
 	$(BIN)/python -m tests.bench.floods $(ARGS)
