@@ -7,6 +7,7 @@ that a slow monitor loses, so the mode "filtered" shows the full cost: that moni
 
 The members have one core, and the load and the monitors share another, so that the member limits
 the rate. For the same reason, monitors have a lower priority than the load, and fsync is off.
+The mode "busy" has a busy process instead of a monitor, and so shows what sharing that core costs.
 
 With ``--against CHECKOUT``, callgrind counts the instructions of a member that nobody monitors,
 in this tree and in the other. The counter is read before and after a load, so the start cancels.
@@ -46,6 +47,7 @@ from tests.harness.cluster import Cluster
 MODES = {
     "none": None,
     "control": None,
+    "busy": None,
     "lines": (),
     "summary": ("--summary",),
     "filtered": ("--method=Defragment",),
@@ -73,6 +75,7 @@ UNHURRIED = (
 CALLGRIND_SHARE = 1 / 8
 """The share of a load's requests that is sent to a member under callgrind."""
 MONITOR = ("nice", "-n", "5", sys.executable, "-m", "kvstore", "monitor")
+BUSY = ("nice", "-n", "5", sys.executable, "-c", "for n in range(10**9): str(n).split()")
 OUTSTANDING = 256
 LARGE_CLIENTS = 4
 LARGE_TIMEOUT_S = 600
@@ -165,6 +168,9 @@ class Subject:
             self._errors = monitor.stderr
             if not (line := self._errors.readline()).startswith("Monitoring"):
                 raise BenchFailed(line)
+        elif mode == "busy":
+            self._monitor = stack.enter_context(subprocess.Popen(BUSY, text=True))
+            stack.callback(self._monitor.kill)
         self._signal(signal.SIGSTOP)
         self._memory = private_bytes(_pid(cluster))
 
@@ -185,11 +191,13 @@ class Subject:
         """End the monitor, and return the cells of the table."""
         grown = private_bytes(_pid(self.cluster)) - self._memory
         lost = "-"
-        if self._monitor is not None:
+        if self._monitor is not None and self.mode != "busy":
             self._signal(signal.SIGTERM)
             self._signal(signal.SIGCONT)
             totals = self._totals.communicate()[0]
-            seen, missed = (re.search(rf"([\d,]+) calls? {end}", totals) for end in ("in", "lost"))
+            seen, missed = (
+                re.search(each, totals) for each in (r"([\d,]+) calls? in", r"lost ([\d,]+)")
+            )
             if seen is None:
                 errors = self._errors.read()
                 raise BenchFailed(f"{errors}the monitor has ended with {self._monitor.wait()}")

@@ -11,7 +11,7 @@ from kvstore.api import summaries
 from kvstore.api.describe import describe
 from kvstore.api.errors import Code
 from kvstore.api.operations import READS, Operation, Span, Txn
-from kvstore.api.rpcs import Rpc, find_rpc, method_names
+from kvstore.api.rpcs import Rpc, method_names
 from kvstore.api.sentences import listed, request_words, result_words
 from kvstore.pb import monitor_pb2
 from kvstore.text.printable import as_text, printable
@@ -49,17 +49,13 @@ class Call:
     phase: monitor_pb2.Phase
     time: float
     seconds: float
-    path: str
+    rpc: Rpc
     code: int
     error: str
     request_data: bytes
     response_data: bytes
     request_bytes: int
     response_bytes: int
-
-    @property
-    def rpc(self) -> Rpc:
-        return find_rpc(self.path[1:])
 
     @property
     def failed(self) -> bool:
@@ -180,7 +176,9 @@ class Call:
 def _result_words(part: Operation | Txn) -> str:
     if isinstance(part, Operation):
         return result_words(part)
-    return ("then" if part.succeeded else "else") if part.compares else ""
+    if not part.compares or part.succeeded is None:  # a long response lacks its inner results
+        return ""
+    return "then" if part.succeeded else "else"
 
 
 def _lease_words(message: Any) -> str:

@@ -11,6 +11,7 @@ from operator import attrgetter
 from time import monotonic
 from typing import Any, Final
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.client.settings import Settings
 from kvstore.dashboard.calls.call import Call, Client, Filter
 from kvstore.dashboard.calls.processes import Processes
@@ -42,7 +43,7 @@ class _Member:
     source: Source
     fetching: asyncio.Task[MonitorResponse | None] | None = None
     rounds: int = 0
-    """The rounds that `fetching` has taken so far."""
+    """The rounds that `fetching` has taken so far. Rounds without a pause do not count."""
     missing: str = ""
     waiting: int = 0
     lists_watches: bool = False
@@ -91,7 +92,8 @@ class Feed:
         """Return the next selected calls, oldest first, and notices. Raises CannotMonitor."""
         if all(each.source.is_refused for each in self._members):
             raise self._failure()
-        if not any(each.waiting for each in self._members):
+        has_slept = not any(each.waiting and each.fetching is None for each in self._members)
+        if has_slept:
             await asyncio.sleep(ROUND_S)
         if self._discovering is None:
             self._discovering = asyncio.create_task(self._next_state())
@@ -102,7 +104,7 @@ class Feed:
         if awaited := [task for each, task in asked if not each.missing]:
             await asyncio.wait(awaited, timeout=WAIT_S)
         calls: list[Call] = []
-        answered_at = [await self._collect(each, calls) for each in self._members]
+        answered_at = [await self._collect(each, calls, has_slept) for each in self._members]
         # A call that ended after the first member had answered may be newer than one that this
         # member reports next, so it waits for one round.
         horizon = min(filter(None, answered_at), default=0.0)
@@ -182,15 +184,15 @@ class Feed:
         member.fetching = asyncio.create_task(member.source.fetch(watches=member.lists_watches))
         return member.fetching
 
-    async def _collect(self, member: _Member, calls: list[Call]) -> float:
+    async def _collect(self, member: _Member, calls: list[Call], has_slept: bool) -> float:
         """Add a member's response to `calls`. Return its time, or 0 if there is none."""
         name = member.source.name
         assert member.fetching is not None
         if not member.fetching.done():
-            member.rounds += 1
+            member.rounds += 1 if has_slept else 0
             if member.rounds >= SILENT_ROUNDS:
                 self._report_missing(member, member.missing or "it does not answer")
-            if member.rounds >= RECONNECT_ROUNDS and not any(m.waiting for m in self._members):
+            if member.rounds >= RECONNECT_ROUNDS:
                 self._gaps.add(name)
                 await _disconnect(member)
             return 0.0
@@ -228,8 +230,9 @@ class Feed:
         if member.lists_watches:
             member.owes_watches = False
             member.watches = [(clients[w.user, w.address], w) for w in response.watches]
+        rpcs = (find_rpc(path[1:]) for path in c.path)
         rows = zip(
-            map(clients.__getitem__, callers), c.phase, c.time, c.seconds, c.path, c.code, c.error,
+            map(clients.__getitem__, callers), c.phase, c.time, c.seconds, rpcs, c.code, c.error,
             c.request, c.response, c.request_bytes, c.response_bytes, strict=True,
         )  # fmt: skip
         name = member.source.name

@@ -7,6 +7,7 @@ by their shape. Any other part counts as an id once many different names have st
 import re
 from collections import defaultdict
 from collections.abc import Iterable
+from functools import lru_cache
 from itertools import takewhile
 from typing import Final
 
@@ -40,7 +41,12 @@ def group_of(key: bytes) -> tuple[Path, list[bytes]]:
     parts = (_FOLDERS if b"/" in key else _FIELDS).findall(key)
     if len(parts) > _MAX_PARTS:
         parts[_MAX_PARTS - 1 :] = [b"".join(parts[_MAX_PARTS - 1 :])]
-    return tuple(key_shape(_HEX_LETTERS.sub(b"0", part), b"*") for part in parts), parts
+    return tuple(map(_shape_of, parts)), parts
+
+
+@lru_cache(maxsize=4096)
+def _shape_of(part: bytes) -> bytes:
+    return key_shape(_HEX_LETTERS.sub(b"0", part), b"*")
 
 
 def start_of(span: Span) -> tuple[str, bytes]:

@@ -214,11 +214,11 @@ class Call:
 
     __slots__ = (
         "_began",
-        "_caller",
         "_end",
         "_number",
         "_work",
         "body",
+        "caller",
         "deadline",
         "identified",
         "on_cancel",
@@ -240,7 +240,7 @@ class Call:
     def __init__(self, plan: Plan, caller: Any, number: int, body: bytes = b"") -> None:
         """`caller` is a `Caller`, or for a streaming call anything that has a `peer`."""
         self.plan = plan
-        self._caller = caller
+        self.caller = caller
         self._number = number
         self.body = body
         self.deadline: float | None = None
@@ -266,13 +266,13 @@ class Call:
     @property
     def peer(self) -> str:
         """The client's address as ``host:port``; empty if the server does not know it."""
-        peer: str = self._caller.peer
+        peer: str = self.caller.peer
         return peer
 
     @property
     def origin(self) -> str:
         """Like `peer`, but it names the client behind a fault proxy on this machine."""
-        peer: str = self._caller.peer
+        peer: str = self.caller.peer
         forwarded = self.plan.metadata.get(ORIGIN)
         if forwarded is None or not peer.startswith("127."):
             return peer
@@ -281,7 +281,7 @@ class Call:
     @property
     def client(self) -> str:
         """A name that the calls of one connection share, even if it has no address."""
-        return self._caller.peer or str(id(self._caller))
+        return self.caller.peer or str(id(self.caller))
 
     @property
     def has_one_request(self) -> bool:
@@ -306,7 +306,7 @@ class Call:
     @property
     def common_name(self) -> str:
         """The common name in the client's certificate, if it identifies a user (AUT-18)."""
-        name: str = getattr(self._caller, "common_name", "")
+        name: str = getattr(self.caller, "common_name", "")
         return name
 
     @property
@@ -337,14 +337,14 @@ class Call:
                 self.timing.ok.observe(took)
             method.handled[0] += 1
             router.sent_bytes += len(result) + PREFIX_BYTES
-            self._caller.send_response(self._number, result)
+            self.caller.send_response(self._number, result)
             return
         assert isinstance(result, Status)
         for timing in (method.timing, self.timing):
             if timing is not None:
                 timing.failed.observe(took)
         method.handled[result.code] += 1
-        self._caller.refuse(self._number, result)
+        self.caller.refuse(self._number, result)
 
     def _request(self) -> Any:
         """Return the parsed request, or None if it cannot be parsed."""
@@ -378,7 +378,7 @@ class Call:
 
     def abort(self) -> None:
         """End the call's connection (`containment.Owner`)."""
-        self._caller.abort()
+        self.caller.abort()
 
     def serve_in(self, work: Cancellable) -> None:
         """Record the task or pipeline that serves a streaming call, so `end` can cancel it."""

@@ -12,7 +12,7 @@ from typing import Any, Final
 
 from kvstore.api.errors import Code, EtcdError, Status
 from kvstore.pb.monitor_pb2 import CLOSED, Calls, MonitorResponse
-from kvstore.server.client_port.calls import OK, Call
+from kvstore.server.client_port.calls import Call
 from kvstore.server.client_port.requests import Requests, single_request
 from kvstore.server.client_port.router import GrpcRouter, SendMessages
 from kvstore.server.scheduling.scheduler import Work
@@ -26,6 +26,8 @@ BUFFER_BYTES: Final = 8 << 20
 """Memory for the calls that wait for one monitor."""
 CALL_BYTES: Final = 350
 """Estimated memory of a waiting call, without its messages."""
+NOTED_BYTES: Final = 100 << 10
+"""Memory for the calls that are not redacted yet. They also keep their connections in memory."""
 RESPONSE_BYTES: Final = 512 << 10
 """Buffered bytes that go into one response. Encoding them takes about a millisecond."""
 VALUES_BYTES: Final = 64 << 10
@@ -48,6 +50,9 @@ class Buffer:
         self._name_of = name_of
         self._own_agent = own_agent and own_agent.encode()
         self._values = values
+        self._noted: list[tuple[Call, int, bytes, Any, float, float]] = []
+        self._noted_bytes = 0
+        self._is_full = False
         self._cells: list[Any] = []
         """The fields of all calls in one list, so that a slice yields a column."""
         self._ends: list[int] = []
@@ -57,36 +62,52 @@ class Buffer:
     def add(
         self, call: Call, phase: int, request: bytes, result: bytes | Status, seconds: float
     ) -> None:
-        """Record a call (`calls.Tap`)."""
-        plan = call.plan
-        path = plan.path
-        if path == PATH or plan.metadata.get(b"user-agent", 0) == self._own_agent:
+        """Note a call (`calls.Tap`). Recording many together takes half the time."""
+        if call.plan.metadata.get(b"user-agent", 0) == self._own_agent:
             return
-        if self._added - self._moved >= BUFFER_BYTES:
+        if self._is_full:
             self._lost += 1
             return
-        status, response = (OK, result) if isinstance(result, bytes) else (result, b"")
-        request_bytes = len(request)
-        response_bytes = len(response)
-        whole_bytes = VALUES_BYTES if self._values and plan.method.service in _WITH_VALUES else 0
-        redact_request, redact_response = redactors(path)
-        if request_bytes > whole_bytes:
-            request = redact_request(request)
-        if response_bytes > VALUES_BYTES and redact_response is not header_and_count:
-            response = outline(response)
-        elif response_bytes > whole_bytes:
-            response = redact_response(response)
-        elif phase == CLOSED:
-            response_bytes = call.sent_bytes
-        self._cells += (
-            phase, time(), seconds, path, self._name_of(call), call.origin, status.code,
-            status.message, request, response, request_bytes, response_bytes,
-        )  # fmt: skip
-        self._added += CALL_BYTES + len(request) + len(response) + len(status.message)
-        self._ends.append(self._added)
+        self._noted.append((call, phase, request, result, seconds, time()))
+        self._noted_bytes += CALL_BYTES + len(request) + len(result)
+        if self._noted_bytes > NOTED_BYTES:
+            self._record()
+
+    def _record(self) -> None:
+        """Redact the noted calls into the buffer."""
+        noted, self._noted, self._noted_bytes = self._noted, [], 0
+        plan = caller = None
+        for call, phase, request, result, seconds, ended_at in noted:
+            if call.plan is not plan or call.caller is not caller:  # calls come in runs
+                plan, caller = call.plan, call.caller
+                path = plan.path
+                user, address = self._name_of(call), call.origin
+                redact_request, redact_response = redactors(path)
+                has_values = self._values and plan.method.service in _WITH_VALUES
+                whole_bytes = VALUES_BYTES if has_values else 0
+            if path == PATH:
+                continue
+            code, error, response = (0, "", result) if type(result) is bytes else (*result, b"")
+            request_bytes = len(request)
+            response_bytes = len(response)
+            kept = redact_request(request) if request_bytes > whole_bytes else request
+            if response_bytes > VALUES_BYTES and redact_response is not header_and_count:
+                response = outline(response)
+            elif response_bytes > whole_bytes:
+                response = redact_response(response)
+            elif phase == CLOSED:
+                response_bytes = call.sent_bytes
+            self._cells += (
+                phase, ended_at, seconds, path, user, address, code, error, kept, response,
+                request_bytes, response_bytes,
+            )  # fmt: skip
+            self._added += CALL_BYTES + len(kept) + len(response) + len(error)
+            self._ends.append(self._added)
+        self._is_full = self._added - self._moved >= BUFFER_BYTES
 
     def move_to(self, response: MonitorResponse) -> None:
         """Move the oldest calls into a response."""
+        self._record()
         if ends := self._ends:
             calls = min(bisect_left(ends, self._moved + RESPONSE_BYTES) + 1, len(ends))
             width = len(_COLUMNS)
@@ -94,6 +115,7 @@ class Buffer:
                 getattr(response.calls, name).extend(self._cells[index : calls * width : width])
             self._moved = ends[calls - 1]
             del ends[:calls], self._cells[: calls * width]
+        self._is_full = self._added - self._moved >= BUFFER_BYTES
         response.time = time()
         response.waiting = len(ends)
         response.lost, self._lost = self._lost, 0

@@ -18,6 +18,7 @@ from google.protobuf.message_factory import GetMessageClass
 
 from kvstore.api.describe import SHOWN, TEXT_TYPES
 from kvstore.api.rpcs import find_rpc
+from kvstore.server.mvcc.keyvalue import plain_put
 
 type Redact = Callable[[bytes], bytes]
 
@@ -58,7 +59,12 @@ def _redactor(kind: type[Message]) -> Redact:
             return outline
     _add(kind.DESCRIPTOR.file)
     reduced = _POOL.FindMessageTypeByName(kind.DESCRIPTOR.full_name)
-    return partial(_parse_as, GetMessageClass(reduced))
+    is_put = kind.DESCRIPTOR.name == "PutRequest"
+    return partial(_redact_put if is_put else _parse_as, GetMessageClass(reduced))
+
+
+def _redact_put(kind: type[Message], data: bytes) -> bytes:
+    return data[:key_end] if (key_end := plain_put(data)) else _parse_as(kind, data)
 
 
 def _parse_as(kind: type[Message], data: bytes) -> bytes:

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.api.rpcs import find_rpc
 from kvstore.dashboard.calls.call import Call, Client, Filter
 from kvstore.dashboard.calls.totals import MAX_DISTINCT, MAX_ROWS, Totals
 from kvstore.pb import monitor_pb2, rpc_pb2
@@ -18,9 +19,9 @@ APP = Client("", "127.0.0.1:5000", "app.py", 7)
 
 def get(key, end=b"", *, client=APP, seconds=0.001, code=0):
     request = rpc_pb2.RangeRequest(key=key, range_end=end).SerializeToString()
-    path = "/etcdserverpb.KV/Range"
+    rpc = find_rpc("KV/Range")
     return Call(
-        "m", False, client, monitor_pb2.UNARY, 0, seconds, path, code, "", request, b"", 10, 5
+        "m", False, client, monitor_pb2.UNARY, 0, seconds, rpc, code, "", request, b"", 10, 5
     )
 
 
