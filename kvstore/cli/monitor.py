@@ -46,13 +46,20 @@ async def _follow(settings: Settings, selected: Filter, options: Namespace) -> N
         stack.push_async_callback(feed.aclose)
         names = await feed.start()
         deadline = monotonic() + (options.for_s or math.inf)
-        signals: list[int] = []
+
+        def stop(_: int) -> None:
+            nonlocal deadline
+            if not deadline:  # a second signal, for a monitor whose reader takes nothing
+                raise KeyboardInterrupt
+            deadline = 0
+
+        # The handler stays until the totals are printed: the default one allows only two seconds.
+        stack.enter_context(on_signals(stop))
+        until = f"for {options.for_s:g} s" if options.for_s else "until Ctrl-C"
+        sys.stderr.write(f"Monitoring {', '.join(names)} {until}.\n")
         try:
-            with on_signals(signals.append):
-                until = f"for {options.for_s:g} s" if options.for_s else "until Ctrl-C"
-                sys.stderr.write(f"Monitoring {', '.join(names)} {until}.\n")
-                while not signals and monotonic() < deadline:
-                    _show(*await feed.read(), options)
+            while monotonic() < deadline:
+                _show(*await feed.read(), options)
             _show(*await feed.finish(), options)
         except CannotMonitor:
             _show_totals(feed.totals(options.limit), options)

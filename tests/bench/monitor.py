@@ -1,13 +1,12 @@
 """What ``kvstore monitor`` costs a member: ``make bench-monitor``.
 
-By default, each mode of `MODES` gets its own member. A round saturates them in shuffled order, for
-a fraction of a second each, and divides their figures by those of the mode "none". A monitor is
-suspended outside its member's turns, so it cannot catch up then. A member only counts the calls
-that a slow monitor loses, so the mode "filtered" shows the full cost: that monitor keeps up best.
+By default, a round saturates one member once for each of `MODES`, in shuffled order, and divides
+the figures by those of the mode "none". Each turn has a new monitor, and measures its second load,
+by which time a slow monitor's buffer is full. A member only counts the calls that a monitor loses,
+so the mode "filtered" shows the full cost: that monitor keeps up best.
 
-The members have one core, and the load and the monitors share another, so that the member limits
-the rate. For the same reason, monitors have a lower priority than the load, and fsync is off.
-The mode "busy" has a busy process instead of a monitor, and so shows what sharing that core costs.
+The member has one core, and the load and the monitor share another, so that the member limits the
+rate. For the same reason, the monitor has a lower priority than the load, and fsync is off.
 
 With ``--against CHECKOUT``, callgrind counts the instructions of a member that nobody monitors,
 in this tree and in the other. The counter is read before and after a load, so the start cancels.
@@ -25,12 +24,13 @@ import signal
 import statistics
 import subprocess
 import sys
+import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from kvstore.cluster.processes.launch import PROGRAM
 from kvstore.pb import rpc_pb2
@@ -47,7 +47,6 @@ from tests.harness.cluster import Cluster
 MODES = {
     "none": None,
     "control": None,
-    "busy": None,
     "lines": (),
     "summary": ("--summary",),
     "filtered": ("--method=Defragment",),
@@ -75,7 +74,6 @@ UNHURRIED = (
 CALLGRIND_SHARE = 1 / 8
 """The share of a load's requests that is sent to a member under callgrind."""
 MONITOR = ("nice", "-n", "5", sys.executable, "-m", "kvstore", "monitor")
-BUSY = ("nice", "-n", "5", sys.executable, "-c", "for n in range(10**9): str(n).split()")
 OUTSTANDING = 256
 LARGE_CLIENTS = 4
 LARGE_TIMEOUT_S = 600
@@ -121,10 +119,10 @@ _txn = etcd_loads._stale_update(0)
 _txn.compare[0].result = rpc_pb2.Compare.GREATER  # so that it succeeds each time
 _renew = partial(_frames, "Lease/LeaseKeepAlive", _RENEW)
 LOADS = {
-    "get": Load("small gets", 15_000, partial(_frames, "KV/Range", _GET)),
-    "put": Load("small puts", 6_000, partial(_frames, "KV/Put", _PUT)),
-    "txn": Load("updates like Kubernetes's", 4_000, partial(_frames, "KV/Txn", _txn)),
-    "renew": Load("renewals, one per stream", 4_000, _renew),
+    "get": Load("small gets", 30_000, partial(_frames, "KV/Range", _GET)),
+    "put": Load("small puts", 12_000, partial(_frames, "KV/Put", _PUT)),
+    "txn": Load("updates like Kubernetes's", 12_000, partial(_frames, "KV/Txn", _txn)),
+    "renew": Load("renewals, one per stream", 8_000, _renew),
     "renew-100": Load("renewals, 100 per stream", 50_000, partial(_renew, per_call=100)),
     "json-get": Load("JSON gets", 2_500, json_loads.LOADS["json-get"].run),
     "watch": Load("events for 50 watchers", 500, json_loads.LOADS["json-watch"].run),
@@ -147,70 +145,46 @@ def _cpu_seconds(cluster: Cluster) -> float:
     return sum(int(path.read_text().split()[0]) for path in threads) / 1e9
 
 
-class Subject:
-    """A fresh cluster, the monitor of a mode, and the figures of their turns."""
+class Turn(NamedTuple):
+    rate: float
+    cpu_s: float
+    lost_share: float
+    grown_bytes: int
 
-    def __init__(self, stack: contextlib.ExitStack, cluster: Cluster, mode: str) -> None:
-        self.cluster = cluster
-        self.mode = mode
-        self.rates: list[float] = []
-        self.costs: list[float] = []
-        self._monitor: subprocess.Popen[str] | None = None
+
+def _take_turn(cluster: Cluster, mode: str, load: Load, count: int) -> Turn:
+    with contextlib.ExitStack() as stack:
+        monitor = None
         if (options := MODES[mode]) is not None:
+            output = stack.enter_context(tempfile.TemporaryFile("w+"))
             command = [*MONITOR, f"--endpoints={cluster.endpoints[0]}", *options]
-            pipes: dict[str, Any] = {"stdout": subprocess.PIPE, "text": True}
-            self._monitor = monitor = subprocess.Popen(command, stderr=subprocess.PIPE, **pipes)
+            monitor = subprocess.Popen(command, stdout=output, stderr=subprocess.PIPE, text=True)
             stack.enter_context(monitor)
-            tail = subprocess.Popen(["tail", "-40"], stdin=monitor.stdout, **pipes)
-            self._totals = stack.enter_context(tail)
             stack.callback(monitor.kill)
             assert monitor.stderr is not None
-            self._errors = monitor.stderr
-            if not (line := self._errors.readline()).startswith("Monitoring"):
+            if not (line := monitor.stderr.readline()).startswith("Monitoring"):
                 raise BenchFailed(line)
-        elif mode == "busy":
-            self._monitor = stack.enter_context(subprocess.Popen(BUSY, text=True))
-            stack.callback(self._monitor.kill)
-        self._signal(signal.SIGSTOP)
-        self._memory = private_bytes(_pid(cluster))
-
-    def _signal(self, number: int) -> None:
-        if self._monitor is not None:
-            self._monitor.send_signal(number)
-
-    def take_turn(self, load: Load, count: int) -> None:
-        if self.mode != "stopped":
-            self._signal(signal.SIGCONT)
-        before = _cpu_seconds(self.cluster)
-        work = load.run(self.cluster, count)
-        self.costs.append((_cpu_seconds(self.cluster) - before) / work.operations)
-        self.rates.append(work.operations / work.seconds)
-        self._signal(signal.SIGSTOP)
-
-    def finish(self, none: Subject) -> Sequence[str]:
-        """End the monitor, and return the cells of the table."""
-        grown = private_bytes(_pid(self.cluster)) - self._memory
-        lost = "-"
-        if self._monitor is not None and self.mode != "busy":
-            self._signal(signal.SIGTERM)
-            self._signal(signal.SIGCONT)
-            totals = self._totals.communicate()[0]
-            seen, missed = (
-                re.search(each, totals) for each in (r"([\d,]+) calls? in", r"lost ([\d,]+)")
-            )
-            if seen is None:
-                errors = self._errors.read()
-                raise BenchFailed(f"{errors}the monitor has ended with {self._monitor.wait()}")
-            lost = f"{missed[1] if missed else 0}/{seen[1]}"
-        return (
-            self.mode,
-            f"{statistics.median(self.rates):,.0f}",
-            f"{statistics.median(self.costs) * 1e6:,.1f}",
-            _ratio(self.rates, none.rates),
-            _ratio(self.costs, none.costs),
-            lost,
-            f"{grown / 2**20:.1f}",
-        )
+            if mode == "stopped":
+                monitor.send_signal(signal.SIGSTOP)
+        memory = private_bytes(_pid(cluster))
+        first = load.run(cluster, count)
+        before = _cpu_seconds(cluster)
+        work = load.run(cluster, count)
+        cpu_s = (_cpu_seconds(cluster) - before) / work.operations
+        grown = private_bytes(_pid(cluster)) - memory
+        lost = 0
+        if monitor is not None:
+            monitor.terminate()
+            monitor.send_signal(signal.SIGCONT)
+            errors = monitor.communicate()[1]
+            output.seek(0)
+            totals = re.search(r"^[\d,]+ calls? in .*", output.read(), re.MULTILINE)
+            if totals is None:
+                raise BenchFailed(f"{errors}the monitor has ended with {monitor.returncode}")
+            if found := re.search(r"lost ([\d,]+)", totals[0]):
+                lost = int(found[1].replace(",", ""))
+        lost_share = lost / (first.operations + work.operations)
+        return Turn(work.operations / work.seconds, cpu_s, lost_share, grown)
 
 
 def _ratio(ours: Sequence[float], theirs: Sequence[float], digits: int = 2) -> str:
@@ -222,7 +196,7 @@ def _ratio(ours: Sequence[float], theirs: Sequence[float], digits: int = 2) -> s
 
 def rates(options: argparse.Namespace) -> Iterator[Sequence[str]]:
     """Yield the rows of the table that compares each mode with no monitor."""
-    yield "LOAD", "MODE", "PER S", "CPU µs", "RATE RATIO", "CPU RATIO", "LOST/SHOWN", "GROWN MiB"
+    yield "LOAD", "MODE", "PER S", "CPU µs", "RATE RATIO", "CPU RATIO", "LOST PER CALL", "GROWN MiB"
     cores = sorted(os.sched_getaffinity(0))
     program: Sequence[str] = PROGRAM
     if options.members == 1:
@@ -230,18 +204,25 @@ def rates(options: argparse.Namespace) -> Iterator[Sequence[str]]:
         os.sched_setaffinity(0, cores[-1:])
     for load in map(LOADS.__getitem__, options.only):
         count = round(load.requests * options.scale)
-        with contextlib.ExitStack() as stack:
-            subjects = []
-            for mode in dict.fromkeys(["none", *options.modes]):
-                cluster = stack.enter_context(fresh_cluster(program, options.members, FLAGS))
-                _prepare(cluster)
-                load.run(cluster, count)
-                subjects.append(Subject(stack, cluster, mode))
+        turns: dict[str, list[Turn]] = {mode: [] for mode in ("none", *options.modes)}
+        with fresh_cluster(program, options.members, FLAGS) as cluster:
+            _prepare(cluster)
             for _ in range(options.rounds):
-                for subject in random.sample(subjects, len(subjects)):
-                    subject.take_turn(load, count)
-            for subject in subjects:
-                yield load.title, *subject.finish(subjects[0])
+                for mode in random.sample(list(turns), len(turns)):
+                    turns[mode].append(_take_turn(cluster, mode, load, count))
+        base_rates, base_costs, _, _ = zip(*turns["none"], strict=True)
+        for mode, own in turns.items():
+            rates, costs, lost, grown = zip(*own, strict=True)
+            yield (
+                load.title,
+                mode,
+                f"{statistics.median(rates):,.0f}",
+                f"{statistics.median(costs) * 1e6:,.1f}",
+                _ratio(rates, base_rates),
+                _ratio(costs, base_costs),
+                f"{statistics.median(lost):.2f}",
+                f"{max(grown) / 2**20:.1f}",
+            )
 
 
 def _callgrind(cluster: Cluster, *words: str) -> str:
@@ -283,7 +264,7 @@ def main() -> None:
     add("--against", type=Path, metavar="CHECKOUT", help="count instructions, here and there")
     add("--only", nargs="+", choices=LOADS, default=LOADS, help="loads")
     add("--modes", nargs="+", choices=MODES, default=MODES)
-    add("--rounds", type=positive(int), default=15)
+    add("--rounds", type=positive(int), default=7)
     add("--scale", type=positive(float), default=1.0, help="factor for the amount of work")
     add("--members", type=int, choices=(1, 3), default=1, help="three are not pinned to cores")
     options = parser.parse_args()

@@ -340,6 +340,23 @@ def test_a_closed_pipe_ends_the_monitor_quietly(single, etcd):
         assert (process.wait(WAIT_S), process.stderr.read()) == (0, b"")
 
 
+def test_a_second_signal_ends_a_monitor_whose_reader_takes_nothing(single, etcd):
+    pipes = {"stdout": subprocess.PIPE, "stderr": subprocess.PIPE}
+    words = command(single.endpoints, "-w", "json")
+    with subprocess.Popen(words, env=environment(), **pipes) as process:
+        assert process.stderr.readline().startswith(b"Monitoring")
+        etcd.get("k" * 1_000_000)
+        assert process.stdout.read(1) == b"{"
+
+        def has_ended():
+            process.send_signal(signal.SIGINT)
+            return process.poll() is not None
+
+        wait_until(has_ended, WAIT_S, "the monitor has ended", poll_s=0.2)
+        assert process.returncode in (130, -signal.SIGINT)
+        assert b"Traceback" not in process.stderr.read()
+
+
 def test_clients_behind_the_fault_proxy_are_named_and_no_fault_hits_the_monitor(tmp_path):
     script = tmp_path / "shop.py"
     script.write_text(
