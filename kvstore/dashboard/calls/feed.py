@@ -68,7 +68,7 @@ class Feed:
         self._discovering: asyncio.Task[ClusterState] | None = None
         self._held: list[Call] = []
         self._notices: list[str] = []
-        self._gaps: set[str] = set()
+        self._gaps: set[Source] = set()
         """The members that may have served calls while they were not monitored."""
         self._lost = 0
         self._began = 0.0
@@ -130,13 +130,14 @@ class Feed:
             more_calls, more_notices = await self.read()
             calls += more_calls
             notices += more_notices
-        self._gaps.update(each.source.name for each in self._members if each.owes_watches)
+        self._gaps.update(each.source for each in self._members if each.owes_watches)
         self._lost += sum(each.waiting for each in self._members)
         return calls + sorted(self._held, key=attrgetter("time")), notices
 
     def totals(self, limit: int) -> dict[str, Any]:
         """Return the object of ``-w json`` for all calls that have been read."""
-        missing = sorted(self._gaps | {each.source.name for each in self._members if each.missing})
+        gaps = self._gaps | {each.source for each in self._members if each.missing}
+        missing = sorted(source.name for source in gaps)
         streams = [stream for each in self._members for stream in each.watches]
         return self._totals.report(limit) | {
             "seconds": monotonic() - self._began,
@@ -165,7 +166,8 @@ class Feed:
                 member = _Member(Source(self._settings, self._values))
                 if self._began:
                     member.missing = "it has just joined"
-                    self._gaps.add(printable(listed.name))
+                    self._gaps.add(member.source)
+                    self._notices.append(f"{printable(listed.name)} has joined the cluster")
                 self._members.append(member)
             elif member in unlisted:
                 unlisted.remove(member)
@@ -193,12 +195,12 @@ class Feed:
             if member.rounds >= SILENT_ROUNDS:
                 self._report_missing(member, member.missing or "it does not answer")
             if member.rounds >= RECONNECT_ROUNDS:
-                self._gaps.add(name)
+                self._gaps.add(member.source)
                 await _disconnect(member)
             return 0.0
         response, member.fetching = member.fetching.result(), None
         if response is None:
-            self._gaps.add(name)
+            self._gaps.add(member.source)
             self._report_missing(member, printable(member.source.failure))
             return 0.0
         if member.missing:

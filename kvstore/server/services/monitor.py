@@ -62,7 +62,7 @@ class Buffer:
     def add(
         self, call: Call, phase: int, request: bytes, result: bytes | Status, seconds: float
     ) -> None:
-        """Note a call (`calls.Tap`). Recording many together takes half the time."""
+        """Note a call (`calls.Tap`). Redacting many together is faster."""
         if call.plan.metadata.get(b"user-agent", 0) == self._own_agent:
             return
         if self._is_full:
@@ -79,9 +79,11 @@ class Buffer:
         plan = caller = None
         for call, phase, request, result, seconds, ended_at in noted:
             if call.plan is not plan or call.caller is not caller:  # calls come in runs
-                plan, caller = call.plan, call.caller
+                plan = call.plan
+                caller = call.caller
                 path = plan.path
-                user, address = self._name_of(call), call.origin
+                user = self._name_of(call)
+                address = call.origin
                 redact_request, redact_response = redactors(path)
                 has_values = self._values and plan.method.service in _WITH_VALUES
                 whole_bytes = VALUES_BYTES if has_values else 0

@@ -289,6 +289,7 @@ def test_the_monitor_follows_members_through_kills_pauses_and_changes(tmp_path):
                 running.wait_for("m2 is missing")
             running.wait_for("m2 is monitored now")
             added = cluster.add_member(learner=True)
+            running.wait_for("has joined the cluster")
             running.wait_for("m3 is monitored now")
             cluster.remove_member(added)
             running.wait_for("m3 has left")
