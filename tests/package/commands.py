@@ -90,6 +90,7 @@ def look_after(user: Environment, flags: str) -> None:
         "lease grant 60": "granted with TTL(60s)",
         "lock door true": "",
         "du": "history",
+        "monitor --for 0.1": "calls in",
         "endpoint health": "is healthy",
         f"move-leader {member}": "Leadership transferred",
         "alarm list": "",

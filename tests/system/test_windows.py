@@ -36,6 +36,7 @@ ANSWERS = {
     "get k→": "k→\nv\n",
     "history k→": "v",
     "du": "k→",
+    "monitor --for 0.1": "calls in",
     "export": '"v"',
     "del k→": "1\n",
     "import keys.json": "1 new",
