@@ -29,7 +29,7 @@ LIBRARY_TESTS = (
     f"{_FORKS}::test_an_inherited_client_and_mirror_work_and_the_parent_misses_nothing",
     f"{_FORKS}::test_without_fork_support_only_the_programs_own_channels_are_an_obstacle",
     "tests/client/test_tls_settings.py",
-    "tests/server/apply/test_describe.py",
+    "tests/api/test_describe.py",
     "tests/server/auth/test_jwt.py",
     "tests/server/auth/test_passwords.py",
     "tests/server/gateway/test_websocket.py",
