@@ -1,4 +1,4 @@
-"""What a request compares, reads and writes, with its result. Values are shortened."""
+"""The compares, reads and writes of a request, with their results. Values are shortened."""
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass

@@ -1,4 +1,4 @@
-"""What ``kvstore monitor`` costs a member: ``make bench-monitor``.
+"""Measures the cost of ``kvstore monitor`` to a member: ``make bench-monitor``.
 
 By default, a round saturates one member once for each of `MODES`, in shuffled order, and divides
 the figures by those of the mode "none". Each turn has a new monitor, and measures its second load,

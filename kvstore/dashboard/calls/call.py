@@ -25,7 +25,7 @@ _OPTIONS: Final = ("limit", "count_only", "keys_only", "serializable", "prev_kv"
 
 
 class Client(NamedTuple):
-    """Who has made a call. The process is known only on this machine."""
+    """The sender of a call. Its process is known only on this machine."""
 
     user: str
     address: str
