@@ -7,9 +7,9 @@ from typing import Final
 
 from kvstore.cli import output
 from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, Failed, Invocation, option, switch
-from kvstore.cli.export.export_file import write_lines
-from kvstore.cli.export.importer import Conflict, Importer
-from kvstore.cli.export.records import ENCODINGS, BadFile, line_of, read_records
+from kvstore.transfer.export_file import write_lines
+from kvstore.transfer.importer import Conflict, Importer
+from kvstore.transfer.records import ENCODINGS, BadFile, line_of, read_records
 from kvstore.cli.meter import progress_on
 from kvstore.client import Compacted, NoSpace
 from kvstore.system.console import encode_word, is_closed_pipe

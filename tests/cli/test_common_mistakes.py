@@ -9,7 +9,7 @@ import sys
 import pytest
 
 from kvstore.cli.commands import COMMANDS
-from kvstore.cli.export.records import BadFile, read_records
+from kvstore.transfer.records import BadFile, read_records
 from kvstore.client import Client, Unreachable
 from kvstore.testing import Cluster
 from tests.cli.here import run_here

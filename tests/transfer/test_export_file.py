@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cli.export import export_file
-from kvstore.cli.export.export_file import write_lines
-from kvstore.cli.export.records import BadFile, line_of, read_records
+from kvstore.transfer import export_file
+from kvstore.transfer.export_file import write_lines
+from kvstore.transfer.records import BadFile, line_of, read_records
 from kvstore.client import Entry
 from tests.harness.linux import only_on_linux
 
@@ -116,7 +116,7 @@ def test_a_file_that_can_only_grow_gets_the_same_lines(tmp_path, monkeypatch):
 @pytest.mark.parametrize("mode", ["wb", "ab"])
 def test_exports_to_one_file_at_the_same_time_do_not_mix(tmp_path, mode):
     script = (
-        "import sys; from kvstore.cli.export.export_file import write_lines;"
+        "import sys; from kvstore.transfer.export_file import write_lines;"
         f"write_lines([{LINES[0]!r}] * 200_000, sys.stdout.buffer)"
     )
     with (tmp_path / "file").open(mode) as file:

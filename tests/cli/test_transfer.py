@@ -6,8 +6,8 @@ import subprocess
 
 import pytest
 
-from kvstore.cli.export.importer import Conflict, Importer
-from kvstore.cli.export.records import Record
+from kvstore.transfer.importer import Conflict, Importer
+from kvstore.transfer.records import Record
 from kvstore.client import Client, Put
 from kvstore.testing import User
 from tests.cli.here import kvstore, output

@@ -13,8 +13,8 @@ import json
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final, NamedTuple
 
-from kvstore.cli.export.json_objects import BadFile as BadFile
-from kvstore.cli.export.json_objects import Reader
+from kvstore.transfer.json_objects import BadFile as BadFile
+from kvstore.transfer.json_objects import Reader
 from kvstore.client import Entry
 from kvstore.text.spelling import did_you_mean, meant
 

@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.cli.export import json_objects
-from kvstore.cli.export.records import BadFile, line_of, read_records
+from kvstore.transfer import json_objects
+from kvstore.transfer.records import BadFile, line_of, read_records
 from kvstore.client import Entry
 
 DATA = st.binary() | st.text().map(str.encode)

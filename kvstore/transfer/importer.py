@@ -9,7 +9,7 @@ import sqlite3
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, NamedTuple
 
-from kvstore.cli.export.records import BadFile, Record
+from kvstore.transfer.records import BadFile, Record
 from kvstore.client import Client, Get, InvalidRequest, Key, OutcomeUnknown, Put
 from kvstore.client.txn import Operations, R
 from kvstore.text.words import count, quoted
