@@ -4,26 +4,24 @@ This module has the options. `kvstore.cli.local` does the work.
 """
 
 import argparse
+import os
 import sys
 from collections.abc import Sequence
-from typing import Final
+from pathlib import Path
 
 from kvstore.cli.directories import data_directory
-from kvstore.cli.local import repair_options, scripting
+from kvstore.cli.local import project_file, repair_options, scripting, settings
 from kvstore.cli.local.errors import LocalError
 from kvstore.cli.local.launcher import Launcher
 from kvstore.cli.local.lookup import DEFAULT_DATA_DIR, DEFAULT_TLS_DIR
 from kvstore.cli.local.member_flags import advice_for, attach_value, parse_flags
 from kvstore.cli.local.ports import HOST, parse_client_address
+from kvstore.cli.local.project_file import MAX_SIZE
+from kvstore.cli.local.settings import DEFAULT_SIZE
 from kvstore.cli.parser import Parser
-from kvstore.cluster.base_port import DEFAULT_BASE_PORT, MAX_PORT
-from kvstore.cluster.kubernetes.nodes import MAX_NODES
+from kvstore.cluster.base_port import DEFAULT_BASE_PORT
 from kvstore.server.flags.sources import parse_command_line
 from kvstore.system import inherited
-
-DEFAULT_SIZE: Final = 3
-MAX_SIZE: Final = 9
-"""Most members of a local cluster. More would only slow the machine, with no practical gain."""
 
 
 def parser() -> Parser:
@@ -33,7 +31,8 @@ def parser() -> Parser:
         description="Run a cluster of real server processes on 127.0.0.1 until Ctrl-C. With a"
         " COMMAND, run that once the cluster serves, then stop the cluster and exit with the"
         " command's code. The command gets the addresses in ETCDCTL_ENDPOINTS, and in place of"
-        " {endpoints} and {urls} in its arguments.",
+        " {endpoints} and {urls} in its arguments. Options may also stand in kvstore.toml, in this"
+        " folder or above.",
         epilog="Up to three members listen for clients on ports 2379, 22379 and 32379, as in "
         "etcd's own example. With another size or --base-port, they use base, base+10, base+20 ... "
         "Each peer port is the client port plus 1. SIGUSR1 to this process restarts ended members.",
@@ -42,15 +41,13 @@ def parser() -> Parser:
     parser.add_argument(
         "--size",
         type=int,
-        default=DEFAULT_SIZE,
-        help=f"number of members, 1 to {MAX_SIZE} (default: %(default)s)",
+        help=f"number of members, 1 to {MAX_SIZE} (default: as before, or {DEFAULT_SIZE})",
     )
     parser.add_argument(
         "--base-port",
         type=int,
-        default=DEFAULT_BASE_PORT,
         help="client port of the first member; 0 takes free ports, which the data directory"
-        " then keeps (default: %(default)s)",
+        f" then keeps (default: as before, or {DEFAULT_BASE_PORT})",
     )
     storage = parser.add_mutually_exclusive_group()
     storage.add_argument(
@@ -64,28 +61,30 @@ def parser() -> Parser:
         action="store_true",
         help="use a temporary directory, removed at the end, and do not sync writes",
     )
+    _add_data_options(parser)
     _add_script_options(parser)
     parser.add_argument(
         "--tls",
-        action="store_true",
+        action=argparse.BooleanOptionalAction,
         help="generate certificates, and require mutual TLS from clients and members",
     )
     parser.add_argument(
         "--kubernetes",
-        action="store_true",
+        action=argparse.BooleanOptionalAction,
         help="also run kube-apiserver, and its controllers if they are installed; implies --tls",
     )
     parser.add_argument(
         "--nodes",
         type=int,
-        default=0,
         help="number of simulated nodes for --kubernetes; their pods become ready, but no"
         " container runs (default: 0)",
     )
-    parser.add_argument("--logs", action="store_true", help="also print the members' logs")
+    parser.add_argument(
+        "--logs", action=argparse.BooleanOptionalAction, help="also print the members' logs"
+    )
     parser.add_argument(
         "--faults",
-        action="store_true",
+        action=argparse.BooleanOptionalAction,
         help="route traffic through proxies, so that kvstore fault can disrupt network links and"
         " client calls (slower)",
     )
@@ -110,11 +109,47 @@ def parser() -> Parser:
     )
     repair_options.add_arguments(parser)
     ui = parser.add_mutually_exclusive_group()
-    ui.add_argument(
-        "--ui-port", type=int, default=0, help="port of the dashboard (default: a free one)"
-    )
-    ui.add_argument("--no-ui", action="store_true", help="do not start the dashboard")
+    ui.add_argument("--ui-port", type=int, help="port of the dashboard (default: a free one)")
+    ui.add_argument("--no-ui", action="store_true", default=None, help="do not start the dashboard")
     return parser
+
+
+def _add_data_options(parser: Parser) -> None:
+    parser.add_argument(
+        "--import",
+        type=_file,
+        metavar="FILE",
+        help="fill a new cluster with the keys of a file that kvstore import reads",
+    )
+    parser.add_argument(
+        "--users",
+        type=project_file.parse_user,
+        action="append",
+        default=[],
+        metavar="NAME:PASSWORD",
+        help="give a new cluster this user, with access to all keys, and enable authentication;"
+        " repeatable. Unless you name root too, its password is root",
+    )
+    change = parser.add_mutually_exclusive_group()
+    change.add_argument(
+        "--reset",
+        action="store_true",
+        help="return the cluster to its imported keys, and delete all other keys and all leases."
+        " A stopped cluster stays stopped, unless you add --detach or a COMMAND",
+    )
+    change.add_argument(
+        "--restore",
+        type=_file,
+        metavar="SNAPSHOT",
+        help="replace the cluster's data with a snapshot of kvstore or etcd, and start the cluster"
+        " unless it runs; asks first, and keeps one copy of the previous data",
+    )
+
+
+def _file(text: str) -> Path:
+    if not os.path.isfile(text):
+        raise argparse.ArgumentTypeError(f"there is no regular file {text!r}")
+    return Path(text)
 
 
 def _add_script_options(parser: Parser) -> None:
@@ -148,7 +183,7 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
     if unknown:
         is_word = not unknown[0].startswith("-")
         advice = ". To run a command, put -- before it" if is_word else advice_for(unknown)
-        if unknown[0] in ("stop", "detach", "env", "repair"):
+        if unknown[0] in ("stop", "detach", "env", "repair", "reset", "restore"):
             advice = f"; did you mean --{unknown[0]}?"
         local_parser.error(f"unrecognized arguments: {' '.join(unknown)}{advice}")
     if "--" in arguments and not command:
@@ -157,26 +192,42 @@ def _arguments(arguments: Sequence[str]) -> argparse.Namespace:
         local_parser.error("a command cannot go with --detach, --stop, --env or --json")
     if options.stop and (options.env or options.json):
         local_parser.error("--stop cannot go with --env or --json")
-    if (options.user or options.password or options.gone or options.yes) and not options.repair:
-        local_parser.error("--user, --password, --gone and --yes work only with --repair")
-    if not 0 <= options.ui_port <= MAX_PORT:
-        local_parser.error(f"--ui-port must be 0 to {MAX_PORT} (set to {options.ui_port})")
+    _check_changes(local_parser, options)
+    for flag, (least, most) in project_file.RANGES.items():
+        value = getattr(options, flag.replace("-", "_"))
+        if value is not None and not least <= value <= most:
+            local_parser.error(f"--{flag} must be {least} to {most} (set to {value})")
+    if options.stop or ((options.env or options.json) and not options.detach):
+        return options  # a broken kvstore.toml must not keep a cluster running
+    settings.complete(options)
     if options.nodes and not options.kubernetes:
         local_parser.error(
             "--nodes works only with --kubernetes; --size sets the number of members"
         )
-    if not 0 <= options.nodes <= MAX_NODES:
-        local_parser.error(f"--nodes must be 0 to {MAX_NODES} (set to {options.nodes})")
-    options.tls |= options.kubernetes
-    if not 1 <= options.size <= MAX_SIZE:
-        local_parser.error(f"--size must be 1 to {MAX_SIZE} (set to {options.size})")
-    if not 0 <= options.base_port <= MAX_PORT - 1:
-        local_parser.error(f"--base-port must be 0 to {MAX_PORT - 1} (set to {options.base_port})")
+    if options.kubernetes and options.given.get("tls") is False:
+        local_parser.error("Kubernetes needs TLS, so --no-tls works only with --no-kubernetes")
     if options.size > 1 and parse_command_line(options.flags).values.get("listen-metrics-urls"):
         local_parser.error(
             "--flags: members cannot share --listen-metrics-urls; use their client ports"
         )
     return options
+
+
+def _check_changes(local_parser: Parser, options: argparse.Namespace) -> None:
+    """Exit unless the options of a repair, a reset and a restore fit together."""
+    is_change = options.reset or options.restore
+    if (options.user or options.password) and not (options.repair or options.reset):
+        local_parser.error(
+            "--user and --password work only with --repair or --reset; --users creates a user"
+        )
+    if options.gone and not options.repair:
+        local_parser.error("--gone works only with --repair")
+    if options.yes and not (options.repair or is_change):
+        local_parser.error("--yes works only with --repair, --reset or --restore")
+    if options.restore and (options.repair or options.users or getattr(options, "import")):
+        local_parser.error("--restore cannot go with --repair, --import or --users")
+    if is_change and (options.stop or ((options.env or options.json) and not options.detach)):
+        local_parser.error("--reset and --restore cannot go with --stop, or with --env alone")
 
 
 def _split_command(arguments: Sequence[str]) -> tuple[Sequence[str], Sequence[str]]:
@@ -195,6 +246,9 @@ def _dispatch(
             return scripting.launch(options, arguments)
         if options.env or options.json:
             return scripting.show(options)
+        is_change = options.reset or options.restore
+        if is_change and options.data_dir and scripting.change_running(options, options.data_dir):
+            return 0
     # Imported late: the forms above start much sooner without it, and Windows cannot import it.
     from kvstore.cli.local.run import run
 
@@ -211,6 +265,8 @@ def main(arguments: Sequence[str]) -> int:
         code = _dispatch(options, arguments, launcher)
     except (LocalError, OSError) as error:
         sys.stderr.write(f"kvstore local: {error}\n")
+    except EOFError:
+        sys.stderr.write("kvstore local: there is no password: pass --user NAME:PASSWORD\n")
     except SystemExit as end:  # of --help, or of a wrong command line
         code = int(bool(end.code))
         raise

@@ -7,13 +7,13 @@ from typing import Final
 
 from kvstore.cli import output
 from kvstore.cli.actions import EXIT_INVALID_INPUT, Action, Failed, Invocation, option, switch
-from kvstore.transfer.export_file import write_lines
-from kvstore.transfer.importer import Conflict, Importer
-from kvstore.transfer.records import ENCODINGS, BadFile, line_of, read_records
 from kvstore.cli.meter import progress_on
 from kvstore.client import Compacted, NoSpace
 from kvstore.system.console import encode_word, is_closed_pipe
 from kvstore.text.words import count
+from kvstore.transfer.export_file import write_lines
+from kvstore.transfer.importer import Conflict, Importer
+from kvstore.transfer.records import ENCODINGS, BadFile, line_of, read_records
 
 _EXIT_CLOSED_PIPE: Final = 141
 """The exit code that shells report after a broken pipe: 128 + SIGPIPE."""
@@ -101,8 +101,9 @@ ACTIONS: Final = {
     "import": Action(
         _import,
         "FILE",
-        "Import keys from the output of kvstore export or etcdctl get -w json. The whole file is"
-        " checked before any key is written. If FILE is -, read standard input.",
+        "Import keys from a YAML or JSON mapping, or from the output of kvstore export or etcdctl"
+        " get -w json. The whole file is checked before any key is written. If FILE is -, read"
+        " standard input.",
         (
             switch("--dry-run", text="report what would change, but write nothing"),
             switch(

@@ -16,6 +16,7 @@ The trade-off: every peer message passes through one more process, which costs t
 """
 
 import contextlib
+import os
 import re
 import signal
 import tempfile
@@ -49,6 +50,7 @@ from kvstore.cluster.proxies.rpcs.proxy import CallProxy
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.readiness import NO_PEERS_VARIABLE
 from kvstore.system import needs_posix, silence_grpc_forks
+from kvstore.transfer.key_file import KeyFile
 
 silence_grpc_forks()
 
@@ -93,6 +95,7 @@ class Cluster(BaseCluster):
         tls: bool | Literal["mutual"] = False,
         peer_tls: bool = False,
         users: Mapping[str, str | User] | None = None,
+        import_file: str | os.PathLike[str] | KeyFile | None = None,
         _own_user: OwnUser | None = None,
         _client_ports: Sequence[int] = (),
     ) -> None:
@@ -120,6 +123,8 @@ class Cluster(BaseCluster):
         users: enable authentication with these users. The keys are user names. Each value is either
             a password, which gives that user access to all keys, or a `User`, which restricts the
             access. The user root is always added, by default with the password "root".
+        import_file: a file in any form that ``kvstore import`` reads. The cluster has its keys by
+            the time the first `start` returns. A bad file raises ValueError, which names the line.
         """
         if why := needs_posix("a test cluster"):
             raise RuntimeError(why)
@@ -138,7 +143,9 @@ class Cluster(BaseCluster):
         self.root_password = parsed[ROOT].password if parsed else ""
         # Returns a gRPC interceptor for the `channel` to the member of this name.
         self.interceptor_for: Callable[[str], Any] | None = None
-        self.admin = Admin(self, parsed, partial(probes.send_by_grpc, self))
+        self.admin = Admin(
+            self, parsed, KeyFile.read(import_file), partial(probes.send_by_grpc, self)
+        )
         self.layout = layout = self._new_layout(
             directory,
             links,
@@ -565,9 +572,9 @@ class Cluster(BaseCluster):
         chosen = self.resolve(*numbers) or [i for i in self.numbers if self.members[i].running]
         for number in chosen:
             probes.wait_until_serving(self, number, timeout_s)
-        if self.admin.users_pending and chosen:
-            self.admin.add_users(chosen[0], timeout_s)
-            self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied the users
+        if self.admin.must_prepare and chosen:
+            self.admin.prepare(chosen[0], timeout_s)
+            self.wait_ready(*chosen, timeout_s=timeout_s)  # until all have applied that
         for proxy in (self.links, self.calls):
             if proxy is not None and not isinstance(proxy, Namespaces):
                 proxy.refresh()  # or it might refuse the caller's next connection

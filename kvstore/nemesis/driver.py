@@ -32,6 +32,7 @@ from kvstore.nemesis.real_scene import RECOVERY_S, Anomaly, NoLeader, RealScene
 from kvstore.nemesis.run_log import RunLog
 from kvstore.nemesis.script_run import ScriptRun
 from kvstore.server.storage.errors import StorageError
+from kvstore.transfer.records import BadFile
 
 REPAIR_S: Final = 5.0
 """How long to wait for a member once the run has a finding. No finding rests on this wait."""
@@ -82,7 +83,7 @@ def start_cluster(
                 prepare(cluster, disks)  # `disks` closes last: it must outlive the members
             with interrupts.raising():
                 cluster.start()
-        except (MemberEnded, NotInTime, NamespaceError, OSError) as error:
+        except (BadFile, MemberEnded, NotInTime, NamespaceError, OSError) as error:
             raise NotStarted(str(error)) from error
         except grpc.RpcError as error:
             raise NotStarted(f"the users could not be added: {error.details()}") from error

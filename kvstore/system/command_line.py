@@ -7,7 +7,13 @@ from typing import Final
 SECRET_FLAGS: Final = frozenset(
     {
         *("discovery-password", "discovery-user", "join-user"),
-        *("auth-jwt-token", "new-user-password", "password", "user"),  # of the other commands
+        *(
+            "auth-jwt-token",
+            "new-user-password",
+            "password",
+            "user",
+            "users",
+        ),  # of the other commands
     }
 )
 MASK: Final = "********"

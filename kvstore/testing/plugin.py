@@ -47,6 +47,7 @@ OPTIONS: Final = (
     "call_faults",
     "tls",
     "users",
+    "import_file",
     "environment",
 )
 """Options of the marker. All but the last are passed to `Cluster`."""
@@ -273,4 +274,10 @@ def _options(request: pytest.FixtureRequest, size: int) -> dict[str, Any]:
     for name in marker.kwargs:
         if name not in OPTIONS:
             raise pytest.UsageError(f"@pytest.mark.etcd: there is no option {name!r}; {hint}")
-    return {"size": size} | {k: v for k, v in marker.kwargs.items() if k != "environment"}
+    options: dict[str, Any] = {"size": size, **marker.kwargs}
+    options.pop("environment", None)
+    if "import_file" in options:  # a shared cluster fits only if the file still has the same keys
+        from kvstore.transfer.key_file import KeyFile
+
+        options["import_file"] = KeyFile.read(marker.kwargs["import_file"])
+    return options

@@ -1,1 +1,1 @@
-"""The files of ``kvstore export``, and how ``kvstore import`` reads and writes them."""
+"""The files of ``kvstore export`` and ``kvstore import``, and the writes that import them."""

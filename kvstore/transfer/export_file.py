@@ -17,10 +17,10 @@ from collections.abc import Iterable
 from contextlib import ExitStack, suppress
 from typing import BinaryIO, Final
 
-from kvstore.transfer.json_objects import FAILED_RECORD, UNFINISHED_SENTINEL
 from kvstore.system import WINDOWS
 from kvstore.system.files import appends, descriptor_path, sync_if_supported
 from kvstore.system.posix import fcntl
+from kvstore.transfer.json_objects import FAILED_RECORD, UNFINISHED_SENTINEL
 
 WRITE_BYTES: Final = 512 if WINDOWS else select.PIPE_BUF
 

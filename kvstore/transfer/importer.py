@@ -7,16 +7,14 @@ transaction that fails if one of its keys has changed since the comparison.
 import contextlib
 import sqlite3
 from collections.abc import Callable, Iterable, Iterator
-from typing import Final, NamedTuple
+from typing import Final
 
-from kvstore.transfer.records import BadFile, Record
 from kvstore.client import Client, Get, InvalidRequest, Key, OutcomeUnknown, Put
 from kvstore.client.txn import Operations, R
 from kvstore.text.words import count, quoted
+from kvstore.transfer.batches import Row, in_batches
+from kvstore.transfer.records import BadFile, NeedsOption, Record
 
-BATCH_KEYS: Final = 128
-"""Initial batch size: the default of ``--max-txn-ops``. It is halved if the server refuses it."""
-BATCH_BYTES: Final = 1 << 19
 ATTEMPTS: Final = 10
 """Most attempts for a batch whose keys keep changing, or whose responses keep getting lost."""
 MAX_KEYS_IN_MESSAGE: Final = 5
@@ -24,14 +22,6 @@ MAX_KEYS_IN_MESSAGE: Final = 5
 
 class Conflict(Exception):
     """The cluster has different values for some imported keys. The message names a few."""
-
-
-class _Row(NamedTuple):
-    key: bytes
-    value: bytes
-    line: int
-    compared_revision: int
-    """The key's ``mod_revision`` in the cluster, or 0 if it is missing."""
 
 
 class Importer:
@@ -45,7 +35,6 @@ class Importer:
     def __init__(self, progress: Callable[[str, int, int], None]) -> None:
         self.total = self.leased = self.new = self.different = self.equal = self.written = 0
         self._progress = progress
-        self._batch_keys = BATCH_KEYS
         self._differing: list[bytes] = []
         self._db = sqlite3.connect("")
         self._db.execute("create table rows (key blob primary key, value blob, line, revision)")
@@ -87,7 +76,7 @@ class Importer:
     def compare(self, client: Client) -> None:
         """Count the keys that would change, and check that the server would accept the writes."""
 
-        def compare(batch: list[_Row]) -> None:
+        def compare(batch: list[Row]) -> None:
             changed = self._changed(client, batch)
             existing = [row for row in changed if row.compared_revision]
             for row in existing:
@@ -104,9 +93,9 @@ class Importer:
             self.equal += len(batch) - len(changed)
             self._progress("Comparing", self.new + self.different + self.equal, self.total)
 
-        self._in_batches(compare)
+        in_batches(self.rows(), compare)
         by_size = "select * from rows order by 2 * length(key) + length(value) desc limit 1"
-        for row in map(_Row._make, self._run(by_size)):
+        for row in map(Row._make, self._run(by_size)):
             try:
                 _dry_run(client, row.key, Put(row.key, row.value), ())
             except InvalidRequest as error:
@@ -117,12 +106,12 @@ class Importer:
         query = "select listing, min(line) from omitted join rows using (key) group by listing"
         for listing, line in self._run(query):
             if listing not in self._listings_with_values:
-                raise BadFile(
+                raise NeedsOption(
                     f"line {line}: this listing has no values, as with --keys-only. If they are"
                     " all empty, pass --empty-values"
                 )
 
-    def _changed(self, client: Client, batch: list[_Row]) -> list[_Row]:
+    def _changed(self, client: Client, batch: list[Row]) -> list[Row]:
         """Return the rows that are new or differ, and check write permission with a dry run."""
         puts = [Put(row.key) for row in batch]
         gets = [Get(row.key) for row in batch]
@@ -142,7 +131,7 @@ class Importer:
     def write(self, client: Client, *, overwrite: bool) -> None:
         """Write the new and the changed keys. Raises Conflict, ClientError."""
 
-        def write(batch: list[_Row]) -> None:
+        def write(batch: list[Row]) -> None:
             remaining = batch
             for attempt in range(1, ATTEMPTS + 1):
                 conditions = [
@@ -166,30 +155,15 @@ class Importer:
             self.written += len(batch)
             self._progress("Writing", self.written, self.new + self.different)
 
-        self._in_batches(write)
+        in_batches(self.rows(), write)
 
-    def _in_batches(self, work: Callable[[list[_Row]], None]) -> None:
+    def rows(self) -> Iterator[Row]:
+        """Yield the rows in the order of their keys. The caller may change those that it has."""
+        query = "select * from rows where key > ? order by key limit 1"
         after = b""
-        while batch := list(self._batch(after)):
-            try:
-                work(batch)
-            except InvalidRequest as error:
-                if len(batch) == 1:
-                    raise BadFile(
-                        f"line {batch[0].line}: the server refuses it ({error})"
-                    ) from None
-                self._batch_keys = len(batch) // 2
-            else:
-                after = batch[-1].key
-
-    def _batch(self, after: bytes) -> Iterator[_Row]:
-        size = 0
-        query = "select * from rows where key > ? order by key limit ?"
-        for number, row in enumerate(map(_Row._make, self._run(query, after, self._batch_keys))):
-            size += 2 * len(row.key) + len(row.value)
-            if number and size > BATCH_BYTES:
-                return
-            yield row
+        while row := self._run(query, after).fetchone():
+            after = row[0]
+            yield Row(*row)
 
 
 def _dry_run(client: Client, key: bytes, puts: Operations[R], gets: Operations[R]) -> list[R]:

@@ -1,7 +1,7 @@
 """Reads the records of a JSON file of any size, however an editor or jq has laid it out.
 
 The file is a sequence of values. An array stands for its elements, and a response of etcdctl for
-its ``kvs``. Only one record at a time is in memory.
+its ``kvs``. Only one record at a time is in memory. Any other file is left to `mappings`.
 """
 
 import codecs
@@ -22,12 +22,26 @@ _SPACE: Final = re.compile(r"[ \t\r\n\ufeff]*")
 """Whitespace, and the byte order marks that concatenated files have in the middle."""
 _RESPONSE_FIELDS: Final = ("header", "kvs", "count", "more")
 _RESPONSE: Final = re.compile(rf'\{{\s*"({"|".join(_RESPONSE_FIELDS)})"')
+_LISTING: Final = re.compile(
+    r'\[|\{(\s*"(count|more)"\s*:\s*"?\w+"?\s*,)*\s*("kvs"\s*:\s*[\[n]'
+    r'|"header"\s*:\s*\{\s*(\}|"(cluster_id|member_id|revision|raft_term)"))'
+)
+"""The beginning of an array or a response. A mapping, too, may have a key such as "count"."""
+_RECORD_FIELDS: Final = frozenset(
+    {"key", "key_base64", "value", "value_base64", "create_revision", "mod_revision"}
+)
 _LOOKAHEAD: Final = 4096
 """Characters to buffer, enough to recognise a value's kind or a truncated token."""
 
 
-class BadFile(Exception):
+class BadFile(ValueError):
     """The file cannot be imported. The message names the line and the cause."""
+
+
+def _is_record(fields: dict[str, Any]) -> bool:
+    """Tell a record from a mapping. One with a misspelt field must be refused, not imported."""
+    known = len(fields.keys() & _RECORD_FIELDS)
+    return known > 1 or (known == 1 and len(fields) <= len(("key", "value")))
 
 
 def _reject_duplicates(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
@@ -53,7 +67,21 @@ class Reader:
 
     def at_end(self) -> bool:
         """Return whether only whitespace is left. Raises BadFile."""
-        return not self._peek()
+        return self._after_space(self._position) == len(self._text)
+
+    def mapping(self) -> tuple[str, bool] | None:
+        """Return the whole text and whether it is JSON, unless it has records. Raises BadFile."""
+        start = self._after_space(0)
+        if self.at_end() or any(each.match(self._text, start) for each in (_INCOMPLETE, _LISTING)):
+            return None
+        is_json = self._text[start] == "{"
+        if is_json:
+            fields, end = self._decoded(json.JSONDecoder(parse_int=str), start)
+            if _is_record(fields) or self._after_space(end) < len(self._text):
+                return None
+        while not self._ended:
+            self._read()
+        return self._text, is_json
 
     def records(self) -> Iterator[tuple[int, int, Any]]:
         """Yield (listing number, first line number, record) for each record. Raises BadFile.
@@ -112,9 +140,16 @@ class Reader:
 
     def _value(self) -> tuple[int, Any]:
         self._peek()
+        value, end = self._decoded(self._json)
+        line = self._line
+        self._advance(end)
+        return line, value
+
+    def _decoded(self, decoder: json.JSONDecoder, offset: int = 0) -> tuple[Any, int]:
+        """Return the value that begins `offset` after the position, and the index of its end."""
         while True:
             try:
-                value, end = self._json.raw_decode(self._text, self._position)
+                return decoder.raw_decode(self._text, self._position + offset)
             except json.JSONDecodeError as error:
                 cut_off = error.msg.startswith("Unterminated") or error.pos + _LOOKAHEAD > len(
                     self._text
@@ -131,9 +166,14 @@ class Reader:
                 raise self._error("this JSON is nested too deeply") from None
             except ValueError as error:
                 raise self._error(str(error)) from None
-            line = self._line
-            self._advance(end)
-            return line, value
+
+    def _after_space(self, start: int) -> int:
+        """Like `_peek`, but return an index and consume nothing. Nothing may be consumed yet."""
+        while (space := _SPACE.match(self._text, start)) and not self._ended:
+            if space.end() + _LOOKAHEAD <= len(self._text):
+                break
+            self._read()
+        return space.end() if space else start
 
     def _peek(self) -> str:
         """Skip whitespace, and return the next character, or "" at the end of the file."""
@@ -160,7 +200,7 @@ class Reader:
             self._advance(len(self._text))
             self._line += error.object[: error.start].count(b"\n")
             name = error.encoding.upper()
-            raise self._error(f"this is not {name}; expected JSON in UTF-8 or UTF-16") from None
+            raise self._error(f"this is not {name}; save the file as UTF-8") from None
 
     def _error(self, why: str) -> BadFile:
         return BadFile(f"line {self._line}: {why}")

@@ -13,23 +13,27 @@ import json
 from collections.abc import Iterator
 from typing import Any, BinaryIO, Final, NamedTuple
 
-from kvstore.transfer.json_objects import BadFile as BadFile
-from kvstore.transfer.json_objects import Reader
 from kvstore.client import Entry
 from kvstore.text.spelling import did_you_mean, meant
+from kvstore.transfer.json_objects import BadFile as BadFile
+from kvstore.transfer.json_objects import Reader
 
 ENCODINGS: Final = ("base64", "text")
 """What the fields ``key`` and ``value`` may hold."""
 _FIELDS: Final = frozenset({"key", "key_base64", "value", "value_base64", "lease"})
 _EXPECTED_FORM: Final = (
     '; expected one object for each key, such as {"key": "a", "value": "1"}.'
-    " `jq 'map_values(tostring) | to_entries'` converts a flat object"
+    " If the file is one mapping from keys to values, begin it with the line ---"
 )
 _READABLE: Final = json.JSONEncoder(ensure_ascii=False).encode
 
 
+class NeedsOption(BadFile):
+    """The file can be imported only with an option, which the message names."""
+
+
 class Record(NamedTuple):
-    """One key and value read from an export file.
+    """One key and value read from a file.
 
     Attributes:
         omitted: etcdctl printed no value. It is empty, or ``--keys-only`` was given.
@@ -65,24 +69,40 @@ def read_records(
     """Yield the keys of a file. `encoding` is one of `ENCODINGS`, or None. Raises BadFile."""
     reader = Reader(file)
     if reader.at_end() and not allow_empty:
-        raise BadFile(
-            "it is empty, as after an export that failed. If there were no keys to export, pass"
-            " --allow-empty"
+        raise NeedsOption(
+            "it is empty, as after an export that failed. If there were no keys to export, write {}"
+            " in it, or pass --allow-empty"
         )
+    if mapping := reader.mapping():
+        yield from _mapped(*mapping, encoding)
+        return
     looks_encoded: bool | None = None
     for listing, line, fields in reader.records():
         try:
             converted = _converted(fields, encoding)
         except ValueError as error:
-            raise BadFile(f"line {line}: {error}") from None
+            kind = NeedsOption if isinstance(error, NeedsOption) else BadFile
+            raise kind(f"line {line}: {error}") from None
         yield Record(*converted, line, not fields.keys() & {"value", "value_base64"}, listing)
         if encoding is None and looks_encoded is not False:
             looks_encoded = _is_encoded_text(fields)
     if looks_encoded:  # jq can drop the fields that mark etcdctl's records
-        raise BadFile(
+        raise NeedsOption(
             "every key and value is valid base64, as in etcdctl's output. Pass --encoding=base64"
             " to decode them, or --encoding=text to import them as they are"
         )
+
+
+def _mapped(text: str, is_json: bool, encoding: str | None) -> Iterator[Record]:
+    from kvstore.transfer.mappings import read_mapping  # late, because PyYAML is slow to load
+
+    if encoding == "base64":
+        raise BadFile("it is a mapping, whose values are text: omit --encoding")
+    for line, key, value in read_mapping(text, is_json=is_json):
+        try:
+            yield Record(*_converted({"key": key, "value": value}, "text"), line)
+        except ValueError as error:
+            raise BadFile(f"line {line}: {error}") from None
 
 
 def _is_encoded_text(found: dict[str, Any]) -> bool:
@@ -100,7 +120,7 @@ def _converted(found: Any, encoding: str | None) -> tuple[bytes, bytes, bool]:
     leased = found.get("lease") not in (None, 0, "", "0")
     if "mod_revision" in found or "create_revision" in found:
         if encoding is None:
-            raise ValueError(
+            raise NeedsOption(
                 "this is a record of `etcdctl get -w json`. Pass --encoding=base64 if it is as"
                 " etcdctl wrote it, or --encoding=text if its key and value have been decoded"
             )

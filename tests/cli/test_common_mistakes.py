@@ -9,9 +9,9 @@ import sys
 import pytest
 
 from kvstore.cli.commands import COMMANDS
-from kvstore.transfer.records import BadFile, read_records
 from kvstore.client import Client, Unreachable
 from kvstore.testing import Cluster
+from kvstore.transfer.records import BadFile, read_records
 from tests.cli.here import run_here
 
 

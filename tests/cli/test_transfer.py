@@ -6,10 +6,10 @@ import subprocess
 
 import pytest
 
-from kvstore.transfer.importer import Conflict, Importer
-from kvstore.transfer.records import Record
 from kvstore.client import Client, Put
 from kvstore.testing import User
+from kvstore.transfer.importer import Conflict, Importer
+from kvstore.transfer.records import Record
 from tests.cli.here import kvstore, output
 from tests.cli.terminal import KVSTORE, on_terminal
 from tests.dashboard.monitor.shell import HOSTILE

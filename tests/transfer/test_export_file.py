@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.client import Entry
 from kvstore.transfer import export_file
 from kvstore.transfer.export_file import write_lines
 from kvstore.transfer.records import BadFile, line_of, read_records
-from kvstore.client import Entry
 from tests.harness.linux import only_on_linux
 
 APPENDING = pytest.param("ab", marks=only_on_linux("marking a file that is open for appending"))

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from kvstore.client import Entry
 from kvstore.transfer import json_objects
 from kvstore.transfer.records import BadFile, line_of, read_records
-from kvstore.client import Entry
 
 DATA = st.binary() | st.text().map(str.encode)
 LINES = '{"key": "a", "value": "é\\r\\n"}\n{"key": "b", "value": ""}\n'

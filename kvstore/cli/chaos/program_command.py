@@ -104,7 +104,12 @@ def plan_of(invocation: Invocation) -> Plan:
         may_take_s=options.timeout or 0.0,
         size=options.size,
         user=options.user or "",
-        cluster={"program": invocation.server, "flags": options.flags, "tls": options.tls},
+        cluster={
+            "program": invocation.server,
+            "flags": options.flags,
+            "tls": options.tls,
+            "import_file": getattr(options, "import"),
+        },
         directory=invocation.directory,
     )
 

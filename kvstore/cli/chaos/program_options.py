@@ -31,6 +31,7 @@ from kvstore.testing.chaos.schedule import FIRST
 from kvstore.testing.checks import rules
 from kvstore.testing.checks.patience import KUBERNETES_PATIENCE_S, PATIENCE_S
 from kvstore.text import quantities
+from kvstore.transfer.key_file import KeyFile
 
 MAX_COPIES: Final = 32
 TIMEOUT_S: Final = 30.0
@@ -74,10 +75,16 @@ def add(group: argparse._ActionsContainer) -> None:
         " the program must keep what it keeps without faults",
     )
     group.add_argument(
+        "--import",
+        type=_keys,
+        metavar="FILE",
+        help="fill each run's cluster with the keys of a file that kvstore import reads",
+    )
+    group.add_argument(
         "--setup",
         action="append",
         metavar="SHELL_COMMAND",
-        help="command that runs before the program, to seed data or write a config file; if it"
+        help="command that runs before the program, for example to write a config file; if it"
         " contains {copy}, it runs once for each copy of the program",
     )
     group.add_argument(
@@ -316,6 +323,13 @@ def _steps(text: str) -> tuple[steps.Step, ...]:
 def _checks(text: str, also: Sequence[str] = ()) -> list[str]:
     try:
         return sorted(rules.known(text.replace(",", " ").split() or [text], also=also))
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+
+
+def _keys(path: str) -> KeyFile:
+    try:
+        return KeyFile.read(path)
     except ValueError as error:
         raise argparse.ArgumentTypeError(str(error)) from None
 

@@ -7,7 +7,7 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from functools import partial
 from pathlib import Path
 from typing import Final
@@ -30,11 +30,14 @@ from kvstore.cli.local.planning.facts import Answer, LastSeen, MemberList, is_qu
 from kvstore.cli.local.ports import HOST
 from kvstore.cli.local.record import Record
 from kvstore.cli.local.rescue import OpenFiles, rescued
+from kvstore.client import Client, ClientError
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.credentials.certs import Folder
+from kvstore.cluster.credentials.security import ROOT
 from kvstore.cluster.faults.signals import kill_together
-from kvstore.cluster.processes.launch import Member, NotInTime, wait_until
+from kvstore.cluster.processes.launch import STOP_S, Member, NotInTime, free_ports, wait_until
 from kvstore.cluster.proxies.links.proxy import Links
+from kvstore.pb import rpc_pb2
 from kvstore.server.main.reports import Status
 from kvstore.system.ports import has_listener
 
@@ -67,6 +70,7 @@ class LocalCluster(Cluster):
         busy: held while members are being stopped or started on purpose.
         client_address: where clients reach the members, besides on 127.0.0.1.
         folder: the certificates, with TLS.
+        login: root's NAME:PASSWORD, if `try_login` has found that it works.
         reports: by its name, what each member says about itself.
         say: prints for the user, also on the terminal of a ``kvstore fault`` that is under way.
         stopping: once it is set, no member starts.
@@ -100,6 +104,8 @@ class LocalCluster(Cluster):
         self.busy = threading.Lock()
         self.stopping = False
         self.say = say
+        self.login = ""
+        self._is_hidden = False
         self.record = Record(directory)
         self.reports = {member.name: ReportPipe(member) for member in self.members}
         self._working_dir = Path.cwd() if not directory.is_absolute() else None
@@ -121,7 +127,7 @@ class LocalCluster(Cluster):
 
     def listen_urls(self, member: Member) -> list[str]:
         """Return the client URLs on which a member's own process listens, loopback first."""
-        is_exposed = self.client_address != HOST and self.calls is None
+        is_exposed = self.client_address != HOST and self.calls is None and not self._is_hidden
         loopback = f"{self.layout.scheme}://{member.own_endpoint}"
         return [loopback, self.client_url(member)] if is_exposed else [loopback]
 
@@ -137,7 +143,39 @@ class LocalCluster(Cluster):
             command.append(f"--listen-client-urls={','.join(self.listen_urls(member))}")
         return [*command, *self._extra_flags]
 
+    def try_login(self, password: str) -> None:
+        """Use a password for root from now on, unless the cluster refuses it or needs none."""
+        self.login = self.root_password = ""
+        urls = [self.listen_urls(member)[0] for member in self.members if member.active]
+        if password and urls:
+            request = rpc_pb2.AuthenticateRequest(name=ROOT, password=password)
+            with contextlib.suppress(ClientError), Client(urls, tls=self.tls) as client:
+                client.call("Auth/Authenticate", request)
+                self.root_password = password
+                self.login = f"{ROOT}:{password}"
+
     # Processes.
+
+    @contextlib.contextmanager
+    def hidden(self) -> Iterator[None]:
+        """Let members start on client ports that no program knows, and stop them at the end.
+
+        After an error they stay hidden, for the caller to stop.
+        """
+        places = [member.place for member in self.members]
+        taken = {port for place in places for port in (place.client_port, place.peer_port)}
+        free = [port for port in free_ports(len(taken) + len(places)) if port not in taken]
+        for member, port in zip(self.members, free, strict=False):
+            member.place = member.place._replace(client_port=port)
+        self._is_hidden = True
+        yield
+        if any(answer.reaches_quorum for answer in self.observe(self.members)):
+            self.record.note_stop()
+        signal_all(self.members, signal.SIGTERM)
+        wait_until(lambda: not any(m.running for m in self.members), STOP_S, "the members stop")
+        for member, place in zip(self.members, places, strict=True):
+            member.place = place
+        self._is_hidden = False
 
     def launch_all(self, members: Sequence[Member], listed: MemberList) -> None:
         """Start members. Those without a log join `listed`, or found a cluster if it is empty."""

@@ -71,6 +71,7 @@ class Control:
             options=dict(self._options),
             failures=self._failures() if self.is_started else "",
             started_in=self._started_in,
+            login=self._cluster.login,
         )
 
     def _failures(self) -> str:

@@ -50,6 +50,8 @@ class LocalDashboard:
         for variable in cluster.folder.client_variables(ROOT) if cluster.folder else ():
             name, _, value = variable.partition("=")
             environment[f"ETCDCTL_{name}"] = value
+        if cluster.login:
+            environment["ETCDCTL_USER"] = cluster.login
         with self._socket, (cluster.directory / LOG_FILE).open("wb") as log:
             self._process = subprocess.Popen(
                 command,

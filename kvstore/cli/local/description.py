@@ -17,7 +17,7 @@ from kvstore.cluster.processes.program import Addresses
 DIRECTORY_VARIABLE: Final = "KVSTORE_LOCAL_DIR"
 """Names the cluster for ``kvstore fault``, and for ``--env`` and ``--json``."""
 LOGIN_VARIABLES: Final = ("ETCDCTL_USER", "ETCDCTL_PASSWORD")
-"""The user's own values stay, because only the user knows the passwords of a local cluster."""
+"""The user's own values stay, because the cluster knows at most root's password."""
 
 
 class Phase(StrEnum):
@@ -37,6 +37,7 @@ class Description:
         options: the options that decide what the cluster can do, by their names.
         failures: a message for each member that is down, with the cause.
         started_in: the folder in which the user started it; "" if that is unknown.
+        login: root's NAME:PASSWORD, if the cluster has it from ``--users``.
     """
 
     phase: Phase
@@ -49,6 +50,7 @@ class Description:
     options: dict[str, Any]
     failures: str
     started_in: str = ""
+    login: str = ""
 
     def encode(self) -> str:
         return json.dumps(asdict(self))
@@ -90,7 +92,12 @@ class Description:
     @property
     def variables(self) -> dict[str, str]:
         """The variables that point clients and ``kvstore fault`` to the cluster."""
-        return self.addresses.variables | self.kubernetes | {DIRECTORY_VARIABLE: self.data_dir}
+        return self.client_variables | self.kubernetes | {DIRECTORY_VARIABLE: self.data_dir}
+
+    @property
+    def client_variables(self) -> dict[str, str]:
+        lacks_login = self.login and os.environ.keys().isdisjoint(LOGIN_VARIABLES)
+        return self.addresses.variables | ({"ETCDCTL_USER": self.login} if lacks_login else {})
 
     def as_shell(self) -> str:
         """Return the lines of ``--env``, for the shell that has started this process."""

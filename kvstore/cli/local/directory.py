@@ -33,9 +33,14 @@ def has_member_data(data_dir: Path) -> bool:
     return any(map(has_data, data_dir.glob("infra?.etcd")))
 
 
+def has_run(data_dir: Path) -> bool:
+    """Return whether a cluster has run in a directory, even if its members' data is lost."""
+    return (data_dir / record.FILE).exists() or has_member_data(data_dir)
+
+
 def require_cluster(data_dir: Path) -> None:
     """Raise LocalError unless a cluster has run in a directory."""
-    if not (data_dir / record.FILE).exists() and not has_member_data(data_dir):
+    if not has_run(data_dir):
         raise LocalError(
             f"there is nothing to repair, because no cluster has run in {data_dir.absolute()}."
             " Use the same folder, --data-dir and --tls as before, or omit --repair for a new"

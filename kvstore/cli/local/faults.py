@@ -1,4 +1,4 @@
-"""Carries out the requests of ``kvstore fault`` inside ``kvstore local``."""
+"""Carries out ``kvstore fault``, ``--reset`` and ``--restore`` in a running cluster."""
 
 import contextlib
 import json
@@ -9,24 +9,29 @@ import warnings
 from collections import deque
 from collections.abc import Callable, Iterator
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 import grpc
 
 from kvstore.api import errors
+from kvstore.cli.local import restore
 from kvstore.cli.local.cluster import LocalCluster, signal_all
 from kvstore.cli.local.errors import LocalError
 from kvstore.cli.local.fact_gathering import diagnose
 from kvstore.cli.local.fault_socket import Caller, Request, Response
 from kvstore.cli.local.hints import fault_command, kvstore_command
-from kvstore.cli.local.options_file import as_flags, stored_flags
+from kvstore.cli.local.options_file import as_flags, read_options, stored_flags
 from kvstore.cli.local.planning.facts import is_quorum, label
 from kvstore.cli.local.planning.steps import dropping
 from kvstore.cli.local.repair import repair
 from kvstore.cli.local.repair_options import RepairOptions
+from kvstore.cli.local.reset import Reset
+from kvstore.cli.local.startup import start_members
 from kvstore.cli.local.timeline import Timeline
 from kvstore.cluster.cluster import start_again
 from kvstore.cluster.credentials.rpc_errors import needs_login
+from kvstore.cluster.credentials.security import ROOT, parse_users
 from kvstore.cluster.faults.injection import HIT_S, FaultMissed, FaultUnavailable, Injection
 from kvstore.cluster.processes.launch import MemberEnded
 from kvstore.nemesis.catalogue import METHODS
@@ -63,8 +68,8 @@ class LocalFaults:
             cluster.root_password = request.root_password or previous_password
             try:
                 cluster.rescue()
-                if request.name == "repair":
-                    return self._repair(request, caller)
+                if request.name in ("repair", "reset", "restore"):
+                    return self._change_data(request, caller)
                 return self._heal() if request.name == "heal" else self._inject(request)
             except Exception as error:  # the caller must learn of an unexpected one too
                 cluster.root_password = previous_password
@@ -173,7 +178,39 @@ class LocalFaults:
         self._heals_at[injection] = when
         timer.start()
 
-    def _repair(self, request: Request, caller: Caller) -> Response:
+    def _change_data(self, request: Request, caller: Caller) -> Response:
+        cluster = self._cluster
+        keywords = dict(request.keywords)
+        ask = partial(caller.confirm, is_cancelled=lambda: cluster.stopping)
+        confirm = ask if keywords.pop("has_terminal", False) else None
+        users = keywords.pop("users", {})
+        options = RepairOptions(**keywords)
+        if request.name == "repair":
+            self._release_members()
+            repair(cluster, options, confirm)
+            return Response()
+        password = parse_users(users)[ROOT].password if users else cluster.root_password
+        [file] = request.arguments
+        try:
+            if request.name == "reset":
+                reset = Reset.read(cluster.directory, file, users)
+                reset.ask(cluster.directory, options, confirm)
+                reset.run(cluster, options)
+            else:
+                self._check_added_members()
+                restore.ask(cluster.directory, Path(file), options, confirm)
+                restore.restore(cluster, Path(file), read_options(cluster.directory))
+                self._release_members()
+                start_members(cluster)
+                cluster.refresh_proxies()
+                restore.finish(cluster)
+        except LocalError as error:
+            return Response(error=str(error))
+        cluster.try_login(password)
+        return Response()
+
+    def _release_members(self) -> None:
+        """End the faults that would keep members from serving."""
         cluster = self._cluster
         for fault in cluster.faults:
             if fault.name not in ("kill", "nospace"):  # healing these two may need the repair
@@ -181,11 +218,6 @@ class LocalFaults:
         for number, member in enumerate(cluster.members):
             if member.running:  # it may have been paused from outside
                 cluster.resume(number)
-        keywords = dict(request.keywords)
-        confirm = partial(caller.confirm, is_cancelled=lambda: cluster.stopping)
-        has_terminal = keywords.pop("has_terminal", False)
-        repair(cluster, RepairOptions(**keywords), confirm if has_terminal else None)
-        return Response()
 
     def _heal(self) -> Response:
         cluster = self._cluster

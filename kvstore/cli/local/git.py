@@ -28,6 +28,8 @@ _OWN_FILES: Final = (
     "rebuilt-????????-??????-????????",
     "served",
     ".served.tmp",
+    "local-contents.json",
+    ".local-contents.json.tmp",
     "revision",
     "fault.sock",
     "dashboard.log",

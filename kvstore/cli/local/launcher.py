@@ -39,10 +39,10 @@ _STDERR = 2
 class SupervisorProcess:
     """The launcher's side. Leaving the ``with`` block stops the cluster, unless it is detached."""
 
-    def __init__(self, arguments: Sequence[str], *, prints_on_stderr: bool) -> None:
+    def __init__(self, arguments: Sequence[str], *, prints_on_stderr: bool, may_ask: bool) -> None:
         self._socket, theirs = socket.socketpair()
         variables = {SOCKET_VARIABLE: str(theirs.fileno()), "PYTHONPATH": os.pathsep.join(sys.path)}
-        may_ask = "--repair" in arguments and questions.has_terminal()
+        may_ask = may_ask and questions.has_terminal()
         with theirs:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-m", "kvstore", "local", *arguments],

@@ -5,16 +5,18 @@ directories of the working directory and of its parents. The first two have no f
 job's own cluster has ended, its commands must not reach another one.
 
 ``eval "$(kvstore local --env)"`` leaves the variable in a shell that may move on to another
-*project*: a folder with a default data directory, and all below it. There it is refused.
+*project*: a folder with `PROJECT_FILE` or a default data directory, and all below it. There it is
+refused.
 """
 
+import argparse
 import os
 import shlex
 import signal
 import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, pairwise
 from pathlib import Path
 from typing import Final
 
@@ -31,6 +33,7 @@ from kvstore.cli.local.fault_socket import (
 )
 from kvstore.cli.local.options_file import is_locked, stored_flags
 
+PROJECT_FILE: Final = "kvstore.toml"
 DEFAULT_ROOT: Final = Path(".kvstore")
 DEFAULT_DATA_DIR: Final = DEFAULT_ROOT / "local"
 DEFAULT_TLS_DIR: Final = DEFAULT_ROOT / "tls"
@@ -46,11 +49,55 @@ POLL_S: Final = 0.05
 
 
 def default_directories(defaults: Sequence[Path] = DEFAULTS) -> Iterator[list[Path]]:
-    """Yield the default data directories of this folder, and then those of each parent."""
+    """Yield the default data directories of this folder, and then those of each parent.
+
+    A folder with `PROJECT_FILE` is the last, because it has its own cluster.
+    """
     yield list(defaults)
-    for parent in Path.cwd().parents:
+    for folder, parent in pairwise([Path.cwd(), *Path.cwd().parents]):
+        if _has_project_file(folder):
+            return
         # In a shared parent such as /tmp, another user's socket must not get root's password.
         yield [parent / default for default in defaults if _is_own(parent / default)]
+
+
+def defaults_for(options: argparse.Namespace) -> Sequence[Path]:
+    """Return the default directories that the options of a start leave possible."""
+    if options.ephemeral:
+        return [DEFAULT_EPHEMERAL_DIR]
+    return [DEFAULT_TLS_DIR] if options.tls or options.kubernetes else DEFAULTS
+
+
+def project_folder() -> Path:
+    """Return the folder whose cluster a start means: that of `PROJECT_FILE`, or else this one."""
+    with suppress(FileNotFoundError):  # the working directory was removed
+        project = _project_of(Path.cwd())
+        if project and project != Path.cwd() and _has_project_file(project):
+            return project
+    return Path()
+
+
+def _has_project_file(folder: Path) -> bool:
+    """Ignore a stranger's file in a shared parent. In CI, all of a clone may be another user's."""
+    with suppress(OSError):
+        return (folder / PROJECT_FILE).stat().st_uid in (os.geteuid(), Path().stat().st_uid)
+    return False
+
+
+def cluster_to_change(defaults: Sequence[Path]) -> Path | None:
+    """Return the directory that a reset or restore means; None for the one that a start would use.
+
+    Unlike `find_cluster`, it never leaves the project. Raises LocalError.
+    """
+    own = [project_folder() / default for default in defaults]
+    if (named := named_directory(None)) is None:
+        return only_running(own)
+    if named.resolve() not in [path.resolve() for path in own] or not stored_flags(named):
+        find_cluster(None)
+        home = _home_of(named).resolve()
+        if not Path.cwd().is_relative_to(_project_of(home) or home):
+            raise _of_another_project(named, Path.cwd())
+    return named
 
 
 def _is_own(path: Path) -> bool:
@@ -88,7 +135,7 @@ def find_cluster(given: Path | None, defaults: Sequence[Path] = DEFAULTS) -> Pat
 
 
 def _advise_start(groups: Iterable[Sequence[Path]]) -> str:
-    """Name the command that starts the nearest stopped cluster, which refuses other options."""
+    """Name the command that starts the nearest stopped cluster."""
     for path in chain.from_iterable(groups):
         if flags := stored_flags(path):
             return f"To start the stopped one, run `kvstore local {flags}`"
@@ -103,7 +150,11 @@ def _require_same_project(named: Path) -> None:
         return
     if here is None or here == _project_of(_home_of(named)):
         return
-    raise LocalError(
+    raise _of_another_project(named, here)
+
+
+def _of_another_project(named: Path, here: Path) -> LocalError:
+    return LocalError(
         f"{DIRECTORY_VARIABLE} names a cluster of another project than {here}, so nothing has"
         f" changed. To use this project's cluster, run unset {DIRECTORY_VARIABLE}. To use the"
         f" other, add --data-dir={shlex.quote(str(named))}"
@@ -120,10 +171,12 @@ def _home_of(data_dir: Path) -> Path:
 
 
 def _project_of(folder: Path) -> Path | None:
-    """Return the nearest folder, from this one upwards, that has a default data directory."""
+    """Return the nearest folder, from this one upwards, that is a project."""
     folder = folder.resolve()
-    nearest_first = (folder, *folder.parents)
-    return next((p for p in nearest_first if any(_is_own(p / each) for each in DEFAULTS)), None)
+    for path in (folder, *folder.parents):
+        if _has_project_file(path) or any(_is_own(path / each) for each in DEFAULTS):
+            return path
+    return None
 
 
 def only_running(candidates: Sequence[Path]) -> Path | None:

@@ -13,9 +13,12 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvstore.cli.local.errors import LocalError, Locked
+from kvstore.system.files import sync_if_supported
 from kvstore.system.posix import fcntl
 
 OPTIONS_FILE: Final = "local.json"
+COMMITTED_SWAP: Final = "rebuilt-"
+"""The prefix of a directory whose content is to replace the members' (`swap`)."""
 
 
 def as_flags(options: Mapping[str, object]) -> str:
@@ -35,7 +38,8 @@ def stored_flags(data_dir: Path) -> str:
 
 def read_options(data_dir: Path) -> dict[str, Any]:
     """Return the stored options, or none if they are lost. Raises LocalError, OSError."""
-    path = data_dir / OPTIONS_FILE
+    of_killed_restore = data_dir.glob(f"{COMMITTED_SWAP}*/{OPTIONS_FILE}")
+    path = max(of_killed_restore, default=data_dir / OPTIONS_FILE)
     if not path.exists() or not path.stat().st_size:
         return {}
     try:
@@ -55,7 +59,10 @@ def read_options(data_dir: Path) -> dict[str, Any]:
 
 def write_options(data_dir: Path, options: Mapping[str, object]) -> None:
     """Write in place, because a new file would not carry the lock."""
-    (data_dir / OPTIONS_FILE).write_text(json.dumps(options) + "\n")
+    with (data_dir / OPTIONS_FILE).open("w") as file:
+        file.write(json.dumps(options) + "\n")
+        file.flush()
+        sync_if_supported(file.fileno())
 
 
 def require_same_options(data_dir: Path, wanted: Mapping[str, object]) -> None:
@@ -64,7 +71,7 @@ def require_same_options(data_dir: Path, wanted: Mapping[str, object]) -> None:
         options = as_flags(stored) + ("" if "tls" in stored else " without --tls")
         raise LocalError(
             f"--data-dir {data_dir} holds a cluster made with {options}: use the same options, "
-            f"use another --data-dir, or move the directory aside"
+            "use another --data-dir, or move the keys with a snapshot and --restore"
         )
 
 

@@ -65,7 +65,7 @@ def member_table(cluster: LocalCluster, roles: Sequence[str]) -> str:
 
 def first_steps(cluster: LocalCluster, description: Description, *, is_detached: bool) -> str:
     """Return commands that the user can paste."""
-    variables = description.addresses.variables
+    variables = description.client_variables
     lines = [f"export {name}={shlex.quote(value)}" for name, value in variables.items()]
     if lists := exemptions(os.environ):
         lines += [f"export {' '.join(f'{k}={shlex.quote(hosts)}' for k, hosts in lists.items())}"]

@@ -7,7 +7,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from kvstore.cli.local.errors import LocalError
+
 _POLL_S: Final = 0.1
+
+Confirm = Callable[[str], bool]
 
 
 def has_terminal() -> bool:
@@ -26,3 +30,11 @@ def confirm(question: str, is_cancelled: Callable[[], bool] = lambda: False) -> 
         if is_cancelled():
             return False
     return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def require_consent(what: str, ask: Confirm | None) -> None:
+    """Raise LocalError unless the user agrees to `what`. `ask` is None without a terminal."""
+    if ask is None:
+        raise LocalError(f"{what}. There is no terminal to ask on, so to agree, add --yes")
+    if not ask(f"Careful: {what}. Go on?"):
+        raise LocalError("not confirmed, so nothing has changed")

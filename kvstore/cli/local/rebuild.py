@@ -16,7 +16,7 @@ from kvstore.cli.local.member_reports import ReportPipe
 from kvstore.cli.local.planning.facts import Answer, Directory, LastSeen, Replica
 from kvstore.cli.local.planning.refusals import unreadable_member
 from kvstore.cli.local.ports import HOST
-from kvstore.cli.local.rejoin import temporary_certificates
+from kvstore.cli.local.root_access import temporary_certificates
 from kvstore.client import Client, ClientError
 from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.processes.launch import wait_until
@@ -65,7 +65,9 @@ def rebuild(
             cluster.say(
                 f"Creating new directories for {', '.join(m.name for m in cluster.members)}...\n"
             )
-            loaded = _restore(cluster, database, scratch / "restored", seen)
+            loaded = restore_members(
+                cluster, database, scratch / "restored", seen, check_digest=False
+            )
         except (SnapshotError, DataDirError, StorageError, OSError) as error:
             cluster.raise_if_stopping()
             is_of_source = isinstance(source, Directory) and isinstance(error, SnapshotError)
@@ -137,10 +139,13 @@ def _apply_log(cluster: LocalCluster, data_dir: Path, scratch: Path) -> Path:
         raise LocalError(f"cannot apply the log of {data_dir}, so nothing changed:\n{cause}")
 
 
-def _restore(cluster: LocalCluster, database: Path, restored: Path, seen: LastSeen) -> Loaded:
+def restore_members(
+    cluster: LocalCluster, database: Path, restored: Path, seen: LastSeen, *, check_digest: bool
+) -> Loaded:
+    """Create a directory for each member in `restored`, with the default bump."""
     restore = Restore(
         str(database),
-        check_digest=False,
+        check_digest=check_digest,
         reached_revision=seen.revision,
         progress=lambda *_: cluster.raise_if_stopping(),
     )

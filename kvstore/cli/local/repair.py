@@ -3,7 +3,6 @@
 A repair gathers facts, decides (`plan`), and then takes one step, until all members serve.
 """
 
-from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -27,6 +26,7 @@ from kvstore.cli.local.planning.steps import (
     Start,
     warnings_of,
 )
+from kvstore.cli.local.questions import Confirm
 from kvstore.cli.local.rebuild import UnusableDatabase, UnusableLog, rebuild
 from kvstore.cli.local.record import missing_writes
 from kvstore.cli.local.rejoin import rejoin
@@ -38,9 +38,6 @@ from kvstore.cluster.credentials.security import ROOT
 from kvstore.cluster.processes.launch import NotInTime
 
 QUESTION: Final = "Any directory that the repair replaces is kept in a backup. Go on?"
-
-
-Confirm = Callable[[str], bool]
 
 
 def repair(cluster: LocalCluster, options: RepairOptions, confirm: Confirm | None) -> None:

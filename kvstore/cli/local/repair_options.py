@@ -9,7 +9,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class RepairOptions:
-    """The user's input to a repair.
+    """The user's input to a repair, a reset or a restore.
 
     Attributes:
         is_login_explicit: the login is from a flag. A variable may be meant for another program.
@@ -28,7 +28,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--user",
         default="",
-        help="NAME or NAME:PASSWORD with the role root, for a repair (ETCDCTL_USER)",
+        help="NAME or NAME:PASSWORD with the role root, for a repair or reset (ETCDCTL_USER)",
     )
     parser.add_argument("--password", default="", help="that user's password (ETCDCTL_PASSWORD)")
     parser.add_argument(
@@ -42,7 +42,7 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--yes",
         action="store_true",
-        help="let a repair lose writes or drop added members without asking",
+        help="discard data or drop added members without asking",
     )
 
 

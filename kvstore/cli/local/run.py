@@ -7,11 +7,22 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
+from functools import cached_property
 from pathlib import Path
 
-from kvstore.cli.local import directory, git, lookup, repair_options
+from kvstore.cli.local import (
+    contents,
+    directory,
+    git,
+    lookup,
+    repair_options,
+    restore,
+    scripting,
+    swap,
+)
 from kvstore.cli.local.causes import space_shortage
 from kvstore.cli.local.cluster import LocalCluster, check_log_is_inside
+from kvstore.cli.local.contents import Contents
 from kvstore.cli.local.control import Control
 from kvstore.cli.local.dashboard import LocalDashboard
 from kvstore.cli.local.description import Description
@@ -32,13 +43,15 @@ from kvstore.cli.local.options_file import (
 from kvstore.cli.local.output import Printer, alarm_notice, first_steps, member_table
 from kvstore.cli.local.ports import check_ports, member_name, reserve_free_ports
 from kvstore.cli.local.repair_options import RepairOptions
+from kvstore.cli.local.reset import Reset
 from kvstore.cli.local.startup import DiagnosingCluster
 from kvstore.cli.local.supervisor import Supervisor
 from kvstore.cluster.base_port import client_ports
 from kvstore.cluster.credentials.certs import MAX_YEARS, CertsError, Folder, make_certificates
-from kvstore.cluster.credentials.security import ROOT
+from kvstore.cluster.credentials.security import ROOT, parse_users
 from kvstore.cluster.kubernetes.programs import APISERVER, ControlPlaneError, require
 from kvstore.cluster.processes.environment import child_environment
+from kvstore.cluster.processes.launch import NotInTime
 from kvstore.cluster.processes.scratch import scratch_directory
 from kvstore.server.flags.table import BY_ENV
 
@@ -49,7 +62,7 @@ def run(options: argparse.Namespace, arguments: Sequence[str], launcher: Launche
     try:
         with cluster_run.stack:
             has_run = cluster_run.run()
-    except (CertsError, ControlPlaneError, LocalError, OSError) as error:
+    except (CertsError, ControlPlaneError, LocalError, NotInTime, OSError) as error:
         advice = ""
         if isinstance(error, Damaged) and not options.ephemeral:
             command = repair_command(arguments, agrees=isinstance(error, WritesMissing))
@@ -67,12 +80,6 @@ def run(options: argparse.Namespace, arguments: Sequence[str], launcher: Launche
     return 0
 
 
-def _default_directory(options: argparse.Namespace) -> Path:
-    if options.ephemeral:
-        return lookup.DEFAULT_EPHEMERAL_DIR
-    return lookup.DEFAULT_TLS_DIR if options.tls else lookup.DEFAULT_DATA_DIR
-
-
 class _Run:
     """One run. Closing `stack` kills whatever still runs, and releases the directory."""
 
@@ -85,19 +92,24 @@ class _Run:
         self._printer = Printer(sys.stdout, len(member_name(options.size - 1)), os.environ)
         self.say = self._printer.write
         self.stack = ExitStack()
-        self.data_dir: Path = options.data_dir or _default_directory(options)
+        default = lookup.project_folder() / lookup.defaults_for(options)[0]
+        self.data_dir: Path = options.data_dir or default
         self._base_port: int = options.base_port
         self._lock_file: os.stat_result | None = None
         self._is_new = self._has_lost_options = False
+        self._notes: str = options.note
+        self._only_resets = options.reset and launcher is None
 
     def run(self) -> bool:
-        """Run the cluster. Return False if ``--detach`` has found it running already."""
+        """Run the cluster. Return False if it runs already, or was only to be reset."""
         options = self._options
         repairs = self._repair_options() if options.repair else None
         if options.kubernetes:
             require(APISERVER)
         if options.ephemeral and not options.detach:
             self.data_dir = self.stack.enter_context(scratch_directory("kvstore-"))
+        if not directory.has_run(self.data_dir):
+            self._require_source()
         if running := self._lock():
             self._use_running(running)
             return False
@@ -110,7 +122,24 @@ class _Run:
         if ignored := ", ".join(sorted(name for name in withheld if name in BY_ENV)):
             self.say(f"The members ignore {ignored}: they inherit only settings that tune.\n")
         self._supervise(repairs)
-        return True
+        return not self._only_resets
+
+    @cached_property
+    def _reset(self) -> Reset:
+        options = self._options
+        return Reset.read(self.data_dir, getattr(options, "import"), dict(options.users))
+
+    def _require_source(self) -> None:
+        """Check what a new cluster is to begin with, before anything is created."""
+        options = self._options
+        if options.restore:
+            return
+        has_source = self._reset.keys.name or options.users
+        if self._only_resets and (options.ephemeral or not has_source):
+            raise LocalError(
+                f"there is nothing to reset, because no cluster is in {self.data_dir.absolute()}."
+                " Use the same folder, --data-dir and --tls as for its start"
+            )
 
     def _repair_options(self) -> RepairOptions | None:
         """Check that there is something to repair, before anything is created."""
@@ -123,10 +152,7 @@ class _Run:
                 f"  {fault_command(self.data_dir)} repair"
             )
         directory.require_cluster(self.data_dir)
-        try:
-            return repair_options.from_arguments(self._options)
-        except EOFError:
-            raise LocalError("there is no password: pass --user NAME:PASSWORD") from None
+        return repair_options.from_arguments(self._options)
 
     # The directory and the ports.
 
@@ -143,7 +169,9 @@ class _Run:
             try:
                 self._lock_file = self.stack.enter_context(locked(self.data_dir))
             except Locked:
-                if running := lookup.describe(self.data_dir, awaits_start=self._options.detach):
+                if running := lookup.describe(
+                    self.data_dir, awaits_start=self._options.detach or self._only_resets
+                ):
                     return running
                 if time.monotonic() > give_up_at:
                     raise
@@ -153,16 +181,15 @@ class _Run:
 
     def _use_running(self, running: Description) -> None:
         """Hand a cluster that serves already to ``--detach``. Raises LocalError otherwise."""
-        if not self._options.detach:
+        options = self._options
+        if not options.detach:
             raise LocalError(self._already_running(running))
         self._base_port = self._base_port or running.ports[0]
-        wanted = self._abilities()
-        if differing := [name for name in wanted if wanted[name] != running.options.get(name)]:
-            flags = ", ".join(f"--{name.replace('_', '-')}" for name in differing)
-            raise LocalError(
-                f"the cluster in {running.data_dir} is running already, but differs in {flags}."
-                f" Stop it first:\n  {stop_command(self.data_dir)}"
-            )
+        scripting.require_options(running, self._abilities(), self.data_dir)
+        if (options.reset or options.restore) and not scripting.change_running(
+            options, self.data_dir
+        ):
+            raise LocalError("the cluster has just been stopped")
         checked = lookup.request(self.data_dir, "check")
         self.say(checked.output if checked else "")
         if checked is None or checked.error:
@@ -191,14 +218,15 @@ class _Run:
         if not self._base_port:
             self._base_port = reserve_free_ports(options.size, options.client_address, self.stack)
         # Report mismatched options first: freeing the ports would not help.
-        require_same_options(data_dir, self._stored_options())
+        if not options.restore:
+            require_same_options(data_dir, self._stored_options())
         self._is_new = not directory.has_member_data(data_dir)
-        self._has_lost_options = not stored and not self._is_new
+        self._has_lost_options = not stored and not self._is_new and not options.restore
         if self._has_lost_options:
             directory.require_same_layout(data_dir, self._ports, options.tls)
         git.ignore_directory(data_dir)
-        self._check_ports(has_data=bool(stored) or not self._is_new)
-        if not stored and self._is_new:
+        self._check_ports(has_data=(bool(stored) or not self._is_new) and not options.restore)
+        if not stored and self._is_new and not options.restore:
             write_options(data_dir, self._stored_options())
 
     @property
@@ -266,11 +294,11 @@ class _Run:
         cluster.disposable = options.ephemeral
         check_log_is_inside(cluster.members[0])  # several members could never share one log
         dashboard = None
-        if not options.no_ui:
+        if not options.no_ui and not self._only_resets:
             dashboard = LocalDashboard(cluster, options.ui_port, faults=server is not None)
             stack.callback(dashboard.close)
         plane = None
-        if options.kubernetes:
+        if options.kubernetes and not self._only_resets:
             plane = stack.enter_context(LocalControlPlane(cluster, options.nodes))
         control = Control(cluster, plane, self._abilities())
         supervisor = Supervisor(
@@ -285,7 +313,14 @@ class _Run:
         )
         with supervisor.running(server):
             with cluster.busy:
-                roles = supervisor.start(repairs)
+                supervisor.listen()
+                has_filled = self._fill(cluster, supervisor, repairs)
+                if self._only_resets:
+                    return
+                roles = supervisor.start(None if has_filled else repairs)
+                restore.finish(cluster)
+                if options.users:
+                    cluster.try_login(parse_users(dict(options.users))[ROOT].password)
                 self._greet(cluster, control, roles, dashboard, plane)
             supervisor.report()  # a member that did not start must be named before we detach
             control.is_started = True
@@ -295,6 +330,48 @@ class _Run:
             if self._launcher:
                 self._launcher.announce(control.describe())
             supervisor.report_until_stopped()
+        if self._only_resets:
+            raise LocalError("the reset was stopped. To finish it, run the same command again")
+
+    def _fill(
+        self, cluster: LocalCluster, supervisor: Supervisor, repairs: RepairOptions | None
+    ) -> bool:
+        """Restore, reset or import before any client can connect; return whether there was need."""
+        options = self._options
+        data_dir = self.data_dir
+        if options.restore:
+            restore.ask(
+                data_dir,
+                options.restore,
+                repair_options.from_arguments(options),
+                supervisor.confirm,
+            )
+            restore.restore(cluster, options.restore, self._stored_options())
+            self._is_new = False
+            return True
+        unfinished = "restore" if swap.unfinished(data_dir) else Contents.load(data_dir).unfinished
+        is_new = not directory.has_run(data_dir)
+        if unfinished == "reset" and not options.reset:
+            raise LocalError(
+                f"a reset has not finished, so only some keys have changed. To finish it, add"
+                f" --reset. To serve the keys as they are, delete {data_dir / contents.FILE}"
+            )
+        has_source = getattr(options, "import") or options.users
+        if not (options.reset or unfinished == "import" or (is_new and has_source)):
+            if has_source:
+                self._notes += (
+                    "It keeps its data. To return it to the imported keys and users, add --reset.\n"
+                )
+            return False
+        login = repairs or repair_options.from_arguments(options)
+        if is_new:
+            self._reset.begin(data_dir, is_new=True)
+        elif unfinished != "import":
+            self._reset.ask(data_dir, login, supervisor.confirm)
+        with cluster.hidden():
+            supervisor.bring_up(repairs)
+            self._reset.run(cluster, login)
+        return True
 
     def _greet(
         self,
@@ -341,8 +418,9 @@ class _Run:
             revision = cluster.record.last_seen.revision  # 0 if no member has answered in time
             progress = f", at revision {revision}" if revision else ""
             text = f"Resumed the cluster in {location}{progress}.\n"
+        text += self._notes
         if self._options.data_dir is None:
-            for other in directory.clusters_above()[:1]:
+            for other in [path for path in directory.clusters_above() if path != location][:1]:
                 text += f"A parent folder has another cluster, with its own keys: {other}\n"
         if shortage := space_shortage(self.data_dir):
             text += f"{shortage}\n"

@@ -1,19 +1,23 @@
 """The forms of ``kvstore local`` for scripts: a command, ``--detach``, ``--stop`` and ``--env``.
 
-They run in the user's process. The cluster has its own (`launcher`).
+They run in the user's process, as does the request to reset or restore a running cluster.
+The cluster has its own process (`launcher`).
 """
 
 import argparse
 import errno
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
 
-from kvstore.cli.local import command, lookup
+from kvstore.cli.local import command, lookup, questions, repair_options
 from kvstore.cli.local.description import DIRECTORY_VARIABLE, Description
 from kvstore.cli.local.errors import LocalError, NoCluster
+from kvstore.cli.local.fault_socket import NO_RESPONSE, Request, connect, send_request
 from kvstore.cli.local.hints import stop_command
 from kvstore.cli.local.launcher import SupervisorProcess
 from kvstore.system.stop_signals import EXIT_BY_SIGNAL, on_signals
@@ -25,7 +29,8 @@ def stop(options: argparse.Namespace) -> int:
     Scripts call this in their cleanup, even after a start that has failed. So it never goes on to
     another folder's cluster, whose data may be ephemeral.
     """
-    candidates = [options.data_dir] if options.data_dir else _defaults(options)
+    own = [lookup.project_folder() / default for default in lookup.defaults_for(options)]
+    candidates = [options.data_dir] if options.data_dir else own
     if options.data_dir is None:
         _refuse_other_named_cluster(candidates)
     if data_dir := lookup.only_running(candidates):
@@ -58,7 +63,7 @@ def _refuse_other_named_cluster(candidates: Sequence[Path]) -> None:
 
 def show(options: argparse.Namespace) -> int:
     """Print the addresses of a cluster, once its start has ended."""
-    data_dir = lookup.find_cluster(options.data_dir, _defaults(options))
+    data_dir = lookup.find_cluster(options.data_dir, lookup.defaults_for(options))
     if (cluster := lookup.describe(data_dir, awaits_start=True)) is None:
         raise NoCluster(f"the cluster in {data_dir} has ended")
     sys.stderr.write(cluster.failures)
@@ -66,11 +71,41 @@ def show(options: argparse.Namespace) -> int:
     return 0
 
 
-def _defaults(options: argparse.Namespace) -> Sequence[Path]:
-    """Return the default directories that the options of a start leave possible."""
-    if options.ephemeral:
-        return [lookup.DEFAULT_EPHEMERAL_DIR]
-    return [lookup.DEFAULT_TLS_DIR] if options.tls else lookup.DEFAULTS
+def change_running(options: argparse.Namespace, data_dir: Path) -> bool:
+    """Let a running cluster reset or restore itself. Return False if none runs."""
+    if (cluster := lookup.describe(data_dir, awaits_start=True)) is None:
+        return False
+    given = {name: value for name, value in options.given.items() if name != "base_port" or value}
+    require_options(cluster, given, data_dir)
+    if options.reset and cluster.kubernetes:
+        raise LocalError(
+            "a reset would delete objects that Kubernetes creates only when it starts. Stop the"
+            f" cluster first:\n  {stop_command(data_dir)}"
+        )
+    file = options.restore or getattr(options, "import")
+    keywords = asdict(repair_options.from_arguments(options))
+    keywords |= {"has_terminal": questions.has_terminal(), "users": dict(options.users)}
+    request = Request(
+        "restore" if options.restore else "reset", [file and file.absolute()], keywords
+    )
+    with connect(data_dir) as connection:
+        say = partial(print, end="", flush=True)
+        response = send_request(connection, request, say, questions.confirm)
+    if response is NO_RESPONSE:
+        raise LocalError(f"{response.error}. To finish, run the same command again")
+    if response.error:
+        raise LocalError(response.error)
+    return True
+
+
+def require_options(running: Description, wanted: Mapping[str, object], data_dir: Path) -> None:
+    """Raise LocalError if a running cluster was started with other options."""
+    if differing := [name for name in wanted if wanted[name] != running.options.get(name)]:
+        flags = ", ".join(f"--{name.replace('_', '-')}" for name in differing)
+        raise LocalError(
+            f"the cluster in {running.data_dir} is running already, but differs in {flags}."
+            f" Stop it first:\n  {stop_command(data_dir)}"
+        )
 
 
 def _print_addresses(options: argparse.Namespace, cluster: Description) -> None:
@@ -88,7 +123,8 @@ def launch(options: argparse.Namespace, arguments: Sequence[str]) -> int:
     except OSError as error:
         return _cannot_run(options.command[0], error)
     needs_stdout = bool(options.command or options.env or options.json)
-    supervisor = SupervisorProcess(arguments, prints_on_stderr=needs_stdout)
+    may_ask = bool(options.repair or options.reset or options.restore)
+    supervisor = SupervisorProcess(arguments, prints_on_stderr=needs_stdout, may_ask=may_ask)
     received: list[int] = []
 
     def stop_cluster(number: int) -> None:

@@ -115,20 +115,30 @@ class Supervisor:
     def _handle(self, request: Request, caller: Caller) -> Response:
         return self._control.handle(request) or self._faults.handle(request, caller)
 
-    def start(self, repairs: RepairOptions | None) -> list[str]:
-        """Start the members, and return their roles. The caller holds ``cluster.busy``.
+    def listen(self) -> None:
+        if self._server is not None:
+            self._server.serve(self._handle)
+
+    @property
+    def confirm(self) -> questions.Confirm | None:
+        """A function that asks the user; None without a terminal."""
+        ask = partial(questions.confirm, is_cancelled=lambda: self._cluster.stopping)
+        return ask if questions.has_terminal() else None
+
+    def bring_up(self, repairs: RepairOptions | None) -> set[str]:
+        """Start the members, and return those that serve. The caller holds ``cluster.busy``.
 
         Raises LocalError, and InterruptedError if the cluster is stopped meanwhile.
         """
-        cluster = self._cluster
-        if self._server is not None:
-            self._server.serve(self._handle)
         if repairs is None:
-            serving = start_members(cluster, self._logs.show_new_lines)
-        else:
-            confirm = partial(questions.confirm, is_cancelled=lambda: cluster.stopping)
-            repair(cluster, repairs, confirm if questions.has_terminal() else None)
-            serving = {member.name for member in self._members}
+            return start_members(self._cluster, self._logs.show_new_lines)
+        repair(self._cluster, repairs, self.confirm)
+        return {member.name for member in self._members}
+
+    def start(self, repairs: RepairOptions | None) -> list[str]:
+        """Like `bring_up`, but return the members' roles, and report on them from now on."""
+        cluster = self._cluster
+        serving = self.bring_up(repairs)
         cluster.refresh_proxies()
         self._logs.show_new_lines()
         self._new_leaders()  # skip earlier elections: the roles show the current leader

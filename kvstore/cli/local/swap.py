@@ -12,11 +12,12 @@ from collections.abc import Iterable, Sequence
 from contextlib import AbstractContextManager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
-from kvstore.cli.local import record
+from kvstore.cli.local import contents, record
 from kvstore.cli.local.errors import LocalError
 from kvstore.cli.local.member_data import SNAP, read_wal_header
+from kvstore.cli.local.options_file import COMMITTED_SWAP, OPTIONS_FILE, read_options, write_options
 from kvstore.cli.local.planning.facts import LastSeen
 from kvstore.cli.local.rescue import rescued
 from kvstore.cluster.processes.launch import Member
@@ -28,13 +29,16 @@ from kvstore.system.files import sync_directory
 
 _SCRATCH: Final = ".repairing-"
 _BACKUP: Final = "backup-"
-_COMMITTED: Final = "rebuilt-"
 _STAMP_PATTERN: Final = f"{'[0-9]' * 8}-{'[0-9]' * 6}-{'[0-9a-f]' * 8}"
 
 
 def new_backup(directory: Path) -> Path:
     """Return a path for a backup directory, which `move_aside` creates when it needs it."""
     return directory / f"{_BACKUP}{time.strftime('%Y%m%d-%H%M%S')}-{secrets.token_hex(4)}"
+
+
+def backups(directory: Path) -> list[Path]:
+    return sorted(directory.glob(f"{_BACKUP}{_STAMP_PATTERN}"))
 
 
 def move_aside(paths: Iterable[Path], backup: Path) -> None:
@@ -84,28 +88,39 @@ def assign_identities(members: Sequence[Member], restored: Path, seen: LastSeen)
 
 def commit(restored: Path, backup: Path) -> None:
     """Decide that the directories in `restored` replace the members'. `finish` carries that out."""
-    restored.rename(backup.with_name(backup.name.replace(_BACKUP, _COMMITTED)))
+    restored.rename(backup.with_name(backup.name.replace(_BACKUP, COMMITTED_SWAP)))
     sync_directory(backup.parent)
 
 
 def unfinished(directory: Path) -> list[Path]:
-    return sorted(directory.glob(f"{_COMMITTED}{_STAMP_PATTERN}"))
+    return sorted(directory.glob(f"{COMMITTED_SWAP}{_STAMP_PATTERN}"))
 
 
 def finish(directory: Path) -> Path | None:
     """Carry out a committed swap, if there is one, and return the path for its backup."""
     backup = None
     for restored in unfinished(directory):
-        backup = restored.with_name(restored.name.replace(_COMMITTED, _BACKUP))
+        backup = restored.with_name(restored.name.replace(COMMITTED_SWAP, _BACKUP))
         for new in sorted(restored.glob("infra?")):
             move_aside([data_dir := directory / f"{new.name}.etcd"], backup)
             new.rename(data_dir)
         move_aside(rescued(directory), backup)
-        with suppress(FileNotFoundError):
-            (restored / record.FILE).replace(directory / record.FILE)
+        if (restored / OPTIONS_FILE).exists():
+            _change_layout(directory, read_options(restored), backup)
+        for name in (record.FILE, contents.FILE):
+            with suppress(FileNotFoundError):
+                (restored / name).replace(directory / name)
         sync_directory(directory)
         shutil.rmtree(restored)
     return backup
+
+
+def _change_layout(directory: Path, options: dict[str, Any], backup: Path) -> None:
+    """Give a directory a restore's options. The backup gets the old ones, so that it starts."""
+    move_aside(directory.glob(f"infra[!1-{options['size']}].etcd"), backup)
+    if backup.exists() and not read_options(backup):
+        shutil.copyfile(directory / OPTIONS_FILE, backup / OPTIONS_FILE)
+    write_options(directory, options)
 
 
 def remove_scratch(directory: Path) -> None:

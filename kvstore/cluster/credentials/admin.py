@@ -11,6 +11,7 @@ from kvstore.api import errors
 from kvstore.cluster.credentials.rpc_errors import STALE_TOKEN, ignoring, needs_login, retry
 from kvstore.cluster.credentials.security import ROOT, User, enable_auth
 from kvstore.pb import rpc_pb2
+from kvstore.transfer.key_file import KeyFile
 
 CALL_S: Final = 5.0
 _LOGINS: Final = 20
@@ -36,9 +37,12 @@ class _Cluster(Protocol):
 class Admin:
     """Calls members as root. All share one token, as a member without quorum cannot issue one."""
 
-    def __init__(self, cluster: _Cluster, users: Mapping[str, User], send: Send) -> None:
+    def __init__(
+        self, cluster: _Cluster, users: Mapping[str, User], keys: KeyFile, send: Send
+    ) -> None:
         self.users = users
-        self.users_pending = bool(users)
+        self.keys = keys
+        self.must_prepare = bool(users or keys.rows)
         self._cluster = cluster
         self._send = send
         self._metadata: Metadata = ()
@@ -73,13 +77,24 @@ class Admin:
     def forget_token(self) -> None:
         self._metadata = ()
 
+    def prepare(self, number: int, timeout_s: float) -> None:
+        """Give a new cluster its keys and users. Raises BadFile, NotInTime."""
+        self.import_keys(number, timeout_s)
+        self.add_users(number, timeout_s)
+        self.must_prepare = False
+
+    def import_keys(self, number: int, timeout_s: float) -> None:
+        def call(rpc: str, request: Any) -> None:
+            retry(partial(self.call, number, rpc, request), timeout_s, "the keys are imported")
+
+        self.keys.write(call)
+
     def add_users(self, number: int, timeout_s: float) -> None:
         """Add the cluster's users, if any, and enable authentication. Raises NotInTime."""
         if self.users:
             enable = partial(enable_auth, partial(self.call, number), self.users)
             retry(enable, timeout_s, "the users are added")
             retry(partial(self._log_in, number), timeout_s, "root logs in")
-        self.users_pending = False
 
     def _log_in(self, number: int) -> Metadata:
         """Get a new token from a member, or from the leader on behalf of a learner."""

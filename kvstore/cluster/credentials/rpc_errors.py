@@ -7,6 +7,7 @@ from typing import Final
 import grpc
 
 from kvstore.api import errors
+from kvstore.client.errors import InvalidRequest, NoSpace, refusal
 from kvstore.cluster.processes.launch import NotInTime, wait_until
 
 STALE_TOKEN: Final = (
@@ -46,7 +47,7 @@ def retry(step: Callable[[], object], timeout_s: float, what: str) -> None:
             return step() is not False
         except grpc.RpcError as error:
             last = f"{error.code().name}: {error.details()}"
-            if error.code() in _REFUSED:
+            if error.code() in _REFUSED or isinstance(refusal(error), InvalidRequest | NoSpace):
                 raise
             return False
 

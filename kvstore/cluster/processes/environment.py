@@ -129,6 +129,10 @@ def conflicting(given: Mapping[str, str]) -> set[str]:
     return {other for name in given for other in _CONFLICTING.get(name, ())}
 
 
+def is_tuning(variable: str) -> bool:
+    """Return whether a member's flag, spelt as a variable, only tunes the member."""
+    return variable.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_") in _TUNING_FLAGS
+
+
 def _is_harmless(name: str) -> bool:
-    is_tuning = name.removeprefix("ETCD_").removeprefix("EXPERIMENTAL_") in _TUNING_FLAGS
-    return is_tuning or name in _NEEDED_TO_START or not name.startswith(_SETTING_PREFIXES)
+    return is_tuning(name) or name in _NEEDED_TO_START or not name.startswith(_SETTING_PREFIXES)

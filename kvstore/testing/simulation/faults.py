@@ -31,6 +31,7 @@ from kvstore.testing.simulation.machines.node import Node
 from kvstore.testing.simulation.machines.rpc import Exchange
 from kvstore.testing.simulation.members import Links, Member
 from kvstore.testing.simulation.world import Process, World
+from kvstore.transfer.key_file import KeyFile
 
 
 def _block(seconds: float, done: Callable[[], bool]) -> bool:
@@ -112,14 +113,14 @@ class SimulatedCluster(BaseCluster):
     links: Links
     injections: _RecordedInjections
 
-    def __init__(self, world: World, users: Mapping[str, User]) -> None:
+    def __init__(self, world: World, users: Mapping[str, User], keys: KeyFile) -> None:
         self._world = world
         self.faults_asked = False
         self.members = world.members.all
         self.calls = world.proxy
         self.links = world.members.links
         self.root_password = users[ROOT].password if users else ""
-        self.admin = Admin(self, users, partial(_send, self.members))
+        self.admin = Admin(self, users, keys, partial(_send, self.members))
         self.injections = _RecordedInjections(world)
         self.link_faults = LinkFaults(lambda: self.links, self.injections)
 
@@ -145,10 +146,10 @@ class SimulatedCluster(BaseCluster):
     def leader_now(self) -> int | None:
         return self._world.members.leader()
 
-    def add_users(self) -> None:
-        """Add the users, if any, and enable authentication."""
-        if self.admin.users:
-            self.admin.add_users(self.leader(), START_S)
+    def prepare(self) -> None:
+        """Import the keys and add the users, if there are any."""
+        if self.admin.must_prepare:
+            self.admin.prepare(self.leader(), START_S)
             self.wait_ready()
 
     def wait_ready(self) -> None:

@@ -26,6 +26,7 @@ from kvstore.testing.simulation.tally import Result, Tally
 from kvstore.testing.simulation.trial import InDoubt, Outcome, Plan, Test
 from kvstore.testing.simulation.watchdog import Watchdog
 from kvstore.text.words import count, printable
+from kvstore.transfer.key_file import KeyFile
 
 __tracebackhide__ = True
 
@@ -38,6 +39,7 @@ def simulate[**P](
     *,
     timeout_s: float = 300,
     users: Mapping[str, str | User] | None = None,
+    import_file: str | os.PathLike[str] | None = None,
     strict: bool = False,
     allow: Iterable[str] = (),
     deny: Iterable[str] = (),
@@ -50,6 +52,7 @@ def simulate[**P](
         timeout_s: the test's time limit in virtual seconds. Time spent in `Simulation.chaos` does
             not count.
         users: enable authentication with these users, as on `Cluster`.
+        import_file: every seed begins with the keys of this file, as on `Cluster`.
         strict: look harder for mistakes. After the test returns, heal all faults, run the
             processes for 10 s more, and count their watches and leased keys.
         allow: the names of checks to turn off.
@@ -100,11 +103,13 @@ def simulate[**P](
             fixtures = signature.bind(*args, **kwargs).arguments
             call: Callable[..., Awaitable[object]] = function
             refuse_real_times(fixtures)
+            keys = KeyFile.read(import_file)
             with _sandboxed() as (sandbox, watchdog):
                 runs = Test(
                     body=functools.partial(_call, call, fixtures),
                     timeout_s=timeout_s,
                     users=parsed_users,
+                    keys=keys,
                     strict=strict or bool(denied),
                     allowed=allowed,
                     denied=denied,

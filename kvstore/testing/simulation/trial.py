@@ -38,6 +38,7 @@ from kvstore.testing.simulation.members import ENDPOINTS
 from kvstore.testing.simulation.sandbox import Sandbox
 from kvstore.testing.simulation.watchdog import Watchdog, stacks
 from kvstore.testing.simulation.world import Process, World
+from kvstore.transfer.key_file import KeyFile
 
 COLLECT_S: Final = 60.0
 """Virtual time between explicit garbage collections. Automatic ones would be nondeterministic."""
@@ -131,6 +132,7 @@ class Test:
     body: Callable[[Simulation], Awaitable[object]]
     timeout_s: float
     users: Mapping[str, User]
+    keys: KeyFile
     strict: bool
     allowed: Collection[str]
     denied: Collection[str] = ()
@@ -204,7 +206,7 @@ class _Trial:
         self._test = test
         self._world = world
         self._plan = plan
-        self._cluster = SimulatedCluster(world, test.users)
+        self._cluster = SimulatedCluster(world, test.users, test.keys)
         self._shots: list[Fault] = []
         self._aimer = None
         if kinds or any(step.call for step in plan.steps or ()):
@@ -286,7 +288,7 @@ class _Trial:
     async def _control_main(self) -> None:
         world = self._world
         test = self._test
-        self._cluster.add_users()
+        self._cluster.prepare()
         try:
             await test.body(WithoutFaults(world, self._cluster, self._chaos, test.users))
         except asyncio.CancelledError, GeneratorExit, KeyboardInterrupt:
@@ -302,7 +304,7 @@ class _Trial:
         world = self._world
         cluster = self._cluster
         test = self._test
-        cluster.add_users()
+        cluster.prepare()
         await test.body(Simulation(world, cluster, self._chaos, test.users))
         for process in world.processes.values():
             if process.running and (error := process.loop.unretrieved_error()) is not None:
