@@ -100,7 +100,7 @@ def etcd_cluster(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Clu
 
 @pytest.fixture
 def shared_etcd(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
-    """Like `etcd`, but shared between tests. Each test starts with no faults and no keys."""
+    """Like `etcd`, but shared. Each test starts with no faults, and only imported keys."""
     with _etcd_pool.borrow(_options(request, 1), partial(_reporting, request)) as cluster:
         _export(request, cluster)
         yield cluster
@@ -108,7 +108,7 @@ def shared_etcd(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cl
 
 @pytest.fixture
 def shared_etcd_cluster(request: pytest.FixtureRequest, _etcd_pool: Pool) -> Iterator[Cluster]:
-    """Like `etcd_cluster`, but shared between tests. Each test starts with no faults or keys."""
+    """Like `etcd_cluster`, but shared in the same way as `shared_etcd`."""
     with _etcd_pool.borrow(_options(request, 3), partial(_reporting, request)) as cluster:
         _export(request, cluster)
         yield cluster

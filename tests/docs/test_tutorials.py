@@ -112,23 +112,27 @@ def test_the_examples_work_on_a_local_cluster(terminal, page):
     terminal.follow(blocks(f"docs/{page}.md"))
 
 
-def test_the_answers_on_disk_space_and_on_keeping_keys_hold(terminal):
-    page = "docs/faq.md"
-    save, *restore = blocks(page, "How do I keep my keys when I change the size or the ports?")
+def test_the_answer_on_disk_space_holds(terminal):
     with terminal.running(CLUSTER):
-        du = command(page, "du -sm")
+        du = command("docs/faq.md", "du -sm")
         # File systems differ in what directories and small files take.
         assert abs(int(terminal.shell(du.text).split()[0]) - int(du.shown.split()[0])) <= 4
-        terminal.shell("kvstore put greeting kept")
-        terminal.follow([save])
-    terminal.follow(restore)
-    assert terminal.shell("kvstore get greeting --print-value-only") == "kept\n"
+
+
+def test_a_project_is_imported_reset_and_restored_as_shown(terminal):
+    page = "docs/local-cluster.md"
+    options, keys, start = blocks(page, "Keep it in your repository")
+    (terminal.directory / "kvstore.toml").write_text(options.text.replace("4000", "0"))
+    (terminal.directory / "keys.yaml").write_text(keys.text)
+    terminal.callback(terminal.shell, "kvstore local --stop")
+    terminal.follow([start, *blocks(page, "Reset it"), *blocks(page, "Restore a snapshot")])
+    terminal.follow(blocks("docs/testing.md", "Start with keys"))
+    assert "1 passed" in terminal.shell("pytest -q test_config.py")
 
 
 @in_each_shell
 def test_the_answers_for_scripts_hold(terminal):
     page = "docs/faq.md"
-    terminal.follow(blocks(page, "How do I load keys before my command starts?"))
     terminal.callback(terminal.shell, "kvstore local --stop")
     terminal.follow(blocks(page, "How do later steps of a CI job get the variables?"))
     listing = command(page, "ps -x")

@@ -128,7 +128,7 @@ class Reset:
         return f"wrote {len(to_put):,}, and deleted {deleted}"
 
     def __str__(self) -> str:
-        source = f" of {self.keys.name}" if self.keys.name else ""
+        source = f" from {self.keys.name}" if self.keys.name else ""
         left_out = f" (without {self.keys.leased:,} that had a lease)" if self.keys.leased else ""
         return f"{count(len(self.keys.rows), 'key')}{source}{left_out}"
 
