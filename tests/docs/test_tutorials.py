@@ -121,11 +121,9 @@ def test_the_answer_on_disk_space_holds(terminal):
 
 def test_a_project_is_imported_reset_and_restored_as_shown(terminal):
     page = "docs/local-cluster.md"
-    options, keys, start = blocks(page, "Keep it in your repository")
-    (terminal.directory / "kvstore.toml").write_text(options.text.replace("4000", "0"))
-    (terminal.directory / "keys.yaml").write_text(keys.text)
     terminal.callback(terminal.shell, "kvstore local --stop")
-    terminal.follow([start, *blocks(page, "Reset it"), *blocks(page, "Restore a snapshot")])
+    for heading in ("Keep it in your repository", "Reset it", "Restore a snapshot"):
+        terminal.follow(blocks(page, heading))
     terminal.follow(blocks("docs/testing.md", "Start with keys"))
     assert "1 passed" in terminal.shell("pytest -q test_config.py")
 
