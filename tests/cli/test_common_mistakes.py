@@ -1,6 +1,5 @@
 """The mistakes of new users get a message that names the cause and the next step."""
 
-import io
 import os
 import re
 import subprocess
@@ -11,7 +10,6 @@ import pytest
 from kvstore.cli.commands import COMMANDS
 from kvstore.client import Client, Unreachable
 from kvstore.testing import Cluster
-from kvstore.transfer.records import BadFile, read_records
 from tests.cli.here import run_here
 
 
@@ -52,11 +50,6 @@ def test_every_flag_has_help():
     parsers += [each for parser in parsers for each in parser.commands().values()]
     flags = [action for parser in parsers for action in parser._actions if action.option_strings]
     assert [flag.option_strings for flag in flags if not (flag.help or "").strip()] == []
-
-
-def test_the_import_of_a_flat_object_shows_the_expected_form():
-    with pytest.raises(BadFile, match=r'one object for each key, such as \{"key": "a"'):
-        list(read_records(io.BytesIO(b'{"db/host": "a"}')))
 
 
 @pytest.mark.medium

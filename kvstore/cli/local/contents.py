@@ -1,7 +1,7 @@
 """The file ``local-contents.json``, which says where a cluster's keys have come from."""
 
 import json
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final, Literal, Self
 
@@ -26,7 +26,7 @@ class Contents:
     imported: str = ""
     unfinished: Literal["", "import", "reset", "restore"] = ""
     previous: str = ""
-    obsolete: tuple[str, ...] = ()
+    obsolete: list[str] = field(default_factory=list)
 
     @classmethod
     def load(cls, directory: Path) -> Self:

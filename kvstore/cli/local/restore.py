@@ -61,8 +61,8 @@ def _after_restore(data_dir: Path, backup: str) -> Contents:
     old = Contents.load(data_dir)
     # Data that has never served must not push out the copy, as when a restore is run again.
     if old.unfinished == "restore" or not directory.has_member_data(data_dir):
-        return replace(old, unfinished="restore", obsolete=(*old.obsolete, backup))
-    obsolete = (*old.obsolete, old.previous)
+        return replace(old, unfinished="restore", obsolete=[*old.obsolete, backup])
+    obsolete = [*old.obsolete, old.previous]
     return replace(old, unfinished="restore", previous=backup, obsolete=obsolete)
 
 
@@ -79,4 +79,4 @@ def finish(cluster: LocalCluster) -> None:
     if contents.previous and (previous := data_dir / contents.previous).exists():
         text += f"The previous data is kept in {previous}, which works as a --data-dir.\n"
     cluster.say(text)
-    replace(contents, unfinished="", obsolete=()).save(data_dir)
+    replace(contents, unfinished="", obsolete=[]).save(data_dir)
