@@ -22,6 +22,8 @@ MAX_ALIAS_CHARACTERS: Final = 100_000_000
 _LOADER: Final = getattr(yaml, "CBaseLoader", yaml.BaseLoader)
 _STRING_TAGS: Final = ("!", "tag:yaml.org,2002:str")
 _JSON_TOKEN: Final = re.compile(r'"(?:[^"\\]++|\\.)*+"|[{}\[\]\n]|[\w.+-]++')
+_FALSE_SPACE: Final = re.compile(r"^ *[\t\xa0]|:\xa0")
+"""A tab or a no-break space, which the user cannot see."""
 _NUMBER: Final = re.compile(r"-?(0|[1-9][0-9]*)(\.[0-9]+)?([eE][+-]?[0-9]+)?")
 _CONSTANTS: Final = {"": "null", "~": "null"} | {
     spelling: name
@@ -81,7 +83,7 @@ def read_mapping(text: str, *, is_json: bool) -> Iterator[tuple[int, str, str]]:
     if (first := next(documents, None)) is None:
         raise BadFile("it holds no mapping. To import no keys, write {}")
     if first.kind is not _Kind.MAPPING:
-        raise BadFile(f"line {first.line}: expected a mapping from keys to values, such as a: 1")
+        raise BadFile(f"line {first.line}: expected a mapping such as 'key: value', or a # comment")
     for line, key, node in _Composer(tokens).pairs(1):
         yield line, key, node.text
     for second in documents:
@@ -120,7 +122,11 @@ def _yaml_tokens(text: str) -> Iterator[_Token]:
     except yaml.MarkedYAMLError as error:
         lines = [mark.line + 1 for mark in (error.problem_mark, error.context_mark) if mark]
         context = f", {error.context} from line {lines[-1]}" if error.context else ""
-        raise BadFile(f"line {lines[0]}: this is not YAML ({error.problem}{context})") from None
+        why = f"line {lines[0]}: this is not YAML ({error.problem}{context})"
+        for number, content in enumerate(text.split("\n", lines[0])[: lines[0]], 1):
+            if number >= lines[-1] - 1 and (found := _FALSE_SPACE.search(content)):
+                why += f". Line {number} has {found[0][-1]!a}, where YAML needs a space"
+        raise BadFile(why) from None
 
 
 class _Composer:

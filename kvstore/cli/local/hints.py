@@ -1,5 +1,6 @@
 """The commands that messages tell the user to run, spelt so that they work in another terminal."""
 
+import argparse
 import os
 import shlex
 import sys
@@ -38,6 +39,15 @@ def _data_dir_flag(directory: Path) -> str:
     has_others = any(other.exists() for other in DEFAULTS if other != directory)
     is_found = directory in DEFAULTS and not has_others and DIRECTORY_VARIABLE not in os.environ
     return "" if is_found else f" --data-dir={shlex.quote(str(directory))}"
+
+
+def plain_start(arguments: Sequence[str]) -> list[str]:
+    """Remove --reset and --restore from a start. Advice that repeated them would discard data."""
+    at = arguments.index("--") if "--" in arguments else len(arguments)
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
+    for flag in ("--reset", "--restore", "--yes"):
+        parser.add_argument(flag, nargs="?")
+    return [*parser.parse_known_args(arguments[:at])[1], *arguments[at:]]
 
 
 def repair_command(arguments: Sequence[str], *, agrees: bool = False) -> str:

@@ -7,28 +7,25 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from datetime import UTC, datetime
-from functools import cached_property
 from pathlib import Path
 
 from kvstore.cli.local import (
-    contents,
     directory,
     git,
     lookup,
     repair_options,
     restore,
     scripting,
-    swap,
 )
 from kvstore.cli.local.causes import space_shortage
 from kvstore.cli.local.cluster import LocalCluster, check_log_is_inside
-from kvstore.cli.local.contents import Contents
 from kvstore.cli.local.control import Control
 from kvstore.cli.local.dashboard import LocalDashboard
 from kvstore.cli.local.description import Description
 from kvstore.cli.local.errors import Damaged, LocalError, Locked, WritesMissing
 from kvstore.cli.local.fault_socket import FaultServer
-from kvstore.cli.local.hints import fault_command, repair_command, stop_command
+from kvstore.cli.local.filling import Filling
+from kvstore.cli.local.hints import fault_command, plain_start, repair_command, stop_command
 from kvstore.cli.local.kubernetes import LocalControlPlane
 from kvstore.cli.local.launcher import DETACHED_LOG, Launcher
 from kvstore.cli.local.layout import client_hosts
@@ -43,7 +40,6 @@ from kvstore.cli.local.options_file import (
 from kvstore.cli.local.output import Printer, alarm_notice, first_steps, member_table
 from kvstore.cli.local.ports import check_ports, member_name, reserve_free_ports
 from kvstore.cli.local.repair_options import RepairOptions
-from kvstore.cli.local.reset import Reset
 from kvstore.cli.local.startup import DiagnosingCluster
 from kvstore.cli.local.supervisor import Supervisor
 from kvstore.cluster.base_port import client_ports
@@ -65,7 +61,8 @@ def run(options: argparse.Namespace, arguments: Sequence[str], launcher: Launche
     except (CertsError, ControlPlaneError, LocalError, NotInTime, OSError) as error:
         advice = ""
         if isinstance(error, Damaged) and not options.ephemeral:
-            command = repair_command(arguments, agrees=isinstance(error, WritesMissing))
+            words = plain_start(arguments) if options.restore else arguments
+            command = repair_command(words, agrees=isinstance(error, WritesMissing))
             advice = f".\nTo go on with the newest data:\n  {command}"
         elif isinstance(error, OSError):
             advice = directory.advice_for(error, cluster_run.data_dir)
@@ -73,9 +70,10 @@ def run(options: argparse.Namespace, arguments: Sequence[str], launcher: Launche
         return 1
     if has_run and not options.command:
         kept = f"data and logs are in {cluster_run.data_dir}"
+        again = "same command without --restore" if options.restore else "same command"
         cluster_run.say(
             f"\nStopped; {'nothing is kept' if options.ephemeral else kept}."
-            " The same command starts the cluster again.\n"
+            f" The {again} starts the cluster again.\n"
         )
     return 0
 
@@ -108,8 +106,8 @@ class _Run:
             require(APISERVER)
         if options.ephemeral and not options.detach:
             self.data_dir = self.stack.enter_context(scratch_directory("kvstore-"))
-        if not directory.has_run(self.data_dir):
-            self._require_source()
+        filling = Filling(options, self.data_dir)
+        filling.check_new(only_resets=self._only_resets)
         if running := self._lock():
             self._use_running(running)
             return False
@@ -121,25 +119,8 @@ class _Run:
         withheld = os.environ.keys() - child_environment().keys()
         if ignored := ", ".join(sorted(name for name in withheld if name in BY_ENV)):
             self.say(f"The members ignore {ignored}: they inherit only settings that tune.\n")
-        self._supervise(repairs)
+        self._supervise(repairs, filling)
         return not self._only_resets
-
-    @cached_property
-    def _reset(self) -> Reset:
-        options = self._options
-        return Reset.read(self.data_dir, getattr(options, "import"), dict(options.users))
-
-    def _require_source(self) -> None:
-        """Check what a new cluster is to begin with, before anything is created."""
-        options = self._options
-        if options.restore:
-            return
-        has_source = self._reset.keys.name or options.users
-        if self._only_resets and (options.ephemeral or not has_source):
-            raise LocalError(
-                f"there is nothing to reset, because no cluster is in {self.data_dir.absolute()}."
-                " Use the same folder, --data-dir and --tls as for its start"
-            )
 
     def _repair_options(self) -> RepairOptions | None:
         """Check that there is something to repair, before anything is created."""
@@ -220,13 +201,13 @@ class _Run:
         # Report mismatched options first: freeing the ports would not help.
         if not options.restore:
             require_same_options(data_dir, self._stored_options())
-        self._is_new = not directory.has_member_data(data_dir)
+        self._is_new = not directory.has_member_data(data_dir) and not options.restore
         self._has_lost_options = not stored and not self._is_new and not options.restore
         if self._has_lost_options:
             directory.require_same_layout(data_dir, self._ports, options.tls)
         git.ignore_directory(data_dir)
         self._check_ports(has_data=(bool(stored) or not self._is_new) and not options.restore)
-        if not stored and self._is_new and not options.restore:
+        if not stored and self._is_new:
             write_options(data_dir, self._stored_options())
 
     @property
@@ -268,7 +249,7 @@ class _Run:
 
     # The cluster.
 
-    def _supervise(self, repairs: RepairOptions | None) -> None:
+    def _supervise(self, repairs: RepairOptions | None, filling: Filling) -> None:
         options = self._options
         stack = self.stack
         folder = Folder(self.data_dir / directory.CERTS_DIR) if options.tls else None
@@ -307,16 +288,18 @@ class _Run:
             control,
             show_logs=options.logs,
             shows_faults=not options.command,  # kvstore fault prints them on the same terminal
-            arguments=self._arguments,
+            arguments=plain_start(self._arguments),
             dashboard=dashboard,
             plane=plane,
         )
         with supervisor.running(server):
             with cluster.busy:
                 supervisor.listen()
-                has_filled = self._fill(cluster, supervisor, repairs)
+                has_filled = filling.run(cluster, supervisor, repairs, self._stored_options())
                 if self._only_resets:
                     return
+                if filling.has_source and not has_filled:
+                    self._notes += "To return it to the imported keys and users, add --reset.\n"
                 roles = supervisor.start(None if has_filled else repairs)
                 restore.finish(cluster)
                 if options.users:
@@ -332,46 +315,6 @@ class _Run:
             supervisor.report_until_stopped()
         if self._only_resets:
             raise LocalError("the reset was stopped. To finish it, run the same command again")
-
-    def _fill(
-        self, cluster: LocalCluster, supervisor: Supervisor, repairs: RepairOptions | None
-    ) -> bool:
-        """Restore, reset or import before any client can connect; return whether there was need."""
-        options = self._options
-        data_dir = self.data_dir
-        if options.restore:
-            restore.ask(
-                data_dir,
-                options.restore,
-                repair_options.from_arguments(options),
-                supervisor.confirm,
-            )
-            restore.restore(cluster, options.restore, self._stored_options())
-            self._is_new = False
-            return True
-        unfinished = "restore" if swap.unfinished(data_dir) else Contents.load(data_dir).unfinished
-        is_new = not directory.has_run(data_dir)
-        if unfinished == "reset" and not options.reset:
-            raise LocalError(
-                f"a reset has not finished, so only some keys have changed. To finish it, add"
-                f" --reset. To serve the keys as they are, delete {data_dir / contents.FILE}"
-            )
-        has_source = getattr(options, "import") or options.users
-        if not (options.reset or unfinished == "import" or (is_new and has_source)):
-            if has_source:
-                self._notes += (
-                    "It keeps its data. To return it to the imported keys and users, add --reset.\n"
-                )
-            return False
-        login = repairs or repair_options.from_arguments(options)
-        if is_new:
-            self._reset.begin(data_dir, is_new=True)
-        elif unfinished != "import":
-            self._reset.ask(data_dir, login, supervisor.confirm)
-        with cluster.hidden():
-            supervisor.bring_up(repairs)
-            self._reset.run(cluster, login)
-        return True
 
     def _greet(
         self,

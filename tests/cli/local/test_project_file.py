@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from kvstore.cli import local_command
-from kvstore.cli.local import lookup
+from kvstore.cli.local import hints, lookup
 from kvstore.cli.local.errors import LocalError
 from kvstore.cli.local.options_file import write_options
 from kvstore.server.flags.table import BY_ENV
@@ -148,3 +148,9 @@ def test_a_strangers_file_in_a_parent_folder_is_ignored():
     assert local_command._arguments([]).size == 3
     os.chown(".", 12345, -1)  # the whole clone is another user's, as in many containers
     assert local_command._arguments([]).size == 5
+
+
+@pytest.mark.parametrize("change", ["--reset", "--restore a.db --yes", "--restore=a.db"])
+def test_advice_to_start_again_repeats_no_option_that_discards_data(change):
+    rest = ["--size", "1", "--flags", "--auto-defrag", "--", "job", "--reset"]
+    assert hints.plain_start(["--detach", *change.split(), *rest]) == ["--detach", *rest]
