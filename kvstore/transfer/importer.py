@@ -158,12 +158,8 @@ class Importer:
         in_batches(self.rows(), write)
 
     def rows(self) -> Iterator[Row]:
-        """Yield the rows in the order of their keys. The caller may change those that it has."""
-        query = "select * from rows where key > ? order by key limit 1"
-        after = b""
-        while row := self._run(query, after).fetchone():
-            after = row[0]
-            yield Row(*row)
+        """Return the rows by key. SQLite lets the caller change or delete those that it has."""
+        return map(Row._make, self._run("select * from rows order by key"))
 
 
 def _dry_run(client: Client, key: bytes, puts: Operations[R], gets: Operations[R]) -> list[R]:
