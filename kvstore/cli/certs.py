@@ -22,6 +22,7 @@ from kvstore.cluster.credentials.certs import (
     Folder,
     make_certificates,
 )
+from kvstore.cluster.credentials.rotation import STEPS, Rotation
 from kvstore.text.table import table
 from kvstore.tls.certificates import (
     expires_soon,
@@ -42,6 +43,17 @@ def main(arguments: Sequence[str]) -> int:
     options = parser().parse_args(arguments)
     folder = Folder(options.dir)
     now = datetime.now(UTC)
+    if options.rotate_ca:
+        if options.force or options.hosts or options.aliases:
+            parser().error(
+                "--rotate-ca keeps the hosts, and takes no --hosts, --aliases or --force"
+            )
+        try:
+            sys.stdout.write(_rotate(folder, options, now))
+        except (CertsError, OSError) as error:
+            sys.stderr.write(f"kvstore certs: {error}\n")
+            return 1
+        return 0
     old_hosts = folder.hosts()
     members = _members(options.hosts or (() if old_hosts else DEFAULT_HOSTS))
     hosts = [*dict.fromkeys([*(options.hosts or old_hosts or DEFAULT_HOSTS), *options.aliases])]
@@ -64,13 +76,34 @@ def main(arguments: Sequence[str]) -> int:
     return 0
 
 
+def _rotate(folder: Folder, options: argparse.Namespace, now: datetime) -> str:
+    """Do one step of a rotation, and return what it did and what comes next."""
+    rotation = Rotation(folder)
+    trusted, _ = folder.files(AUTHORITY)
+    copy = "Copy the files to all members and clients"
+    if options.rotate_ca == "add":
+        rotation.add(now)
+        return f"{trusted} has the old CA and the new one.\n{copy}, then run --rotate-ca=switch.\n"
+    if options.rotate_ca == "drop":
+        rotation.drop()
+        return f"{trusted} no longer has the old CA.\n{copy}.\n"
+    rotation.switch(options.clients, now, options.years)
+    left = ", ".join(f"{name}.crt" for name in rotation.outdated()) or "none"
+    return (
+        f"The new CA signs now. Certificates of the old CA that are left: {left}.\n"
+        f"{copy}, then run --rotate-ca=drop.\n"
+    )
+
+
 def _report(folder: Folder, entries: Sequence[Entry], now: datetime) -> str:
     rows = [("CERTIFICATE", "FOR", "VALID UNTIL", "")]
     for entry in entries:
         until = f"{valid_until(entry.pair.certificate):%Y-%m-%d}"
         state = "new" if entry.new else "kept"
         if not entry.new and expires_soon(entry.pair.certificate, now):
-            state = "kept; ends soon, renew it with --force"
+            # No certificate outlives its CA.
+            flag = "--rotate-ca" if expires_soon(entries[0].pair.certificate, now) else "--force"
+            state = f"kept; ends soon, renew it with {flag}"
         rows.append((str(folder.files(entry.name)[0]), entry.owner, until, state))
     return f"""{table(rows)}
 
@@ -169,6 +202,12 @@ def parser() -> Parser:
     )
     parser.add_argument(
         "--force", action="store_true", help="replace existing certificates, but keep the CA"
+    )
+    parser.add_argument(
+        "--rotate-ca",
+        choices=STEPS,
+        help="do one step of replacing the CA: add a new CA, switch the certificates of the members"
+        " and of --clients to it, or drop the old CA",
     )
     return parser
 

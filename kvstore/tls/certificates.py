@@ -8,7 +8,8 @@ small installation, and wrong for a company's.
 
 import ipaddress
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -22,6 +23,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from kvstore.system.clock import utc_now
 from kvstore.system.files import atomic_write, sync_directory
+from kvstore.tls.pem import split_blocks
 from kvstore.tls.settings import EXPIRES_SOON, OWN_CERTIFICATE
 
 AUTHORITY_YEARS: Final = 10
@@ -51,18 +53,23 @@ class Pair:
 
 
 class Authority:
-    """A certificate authority that signs with a P-256 key."""
+    """A certificate authority that signs with a P-256 key.
+
+    Attributes:
+        pair: its key and its own certificate, without any other CA.
+    """
 
     def __init__(self, pair: Pair) -> None:
-        """Use an existing CA. Raises ValueError if its key and certificate do not match."""
-        self.pair = pair
-        self._certificate = _load(pair.certificate)
+        """Use the CA that has this key. Raises ValueError if no certificate in `pair` is its."""
+        listed = _load_each(pair.certificate)
         key = serialization.load_pem_private_key(pair.key, None)
         if not isinstance(key, ec.EllipticCurvePrivateKey):
             raise ValueError("the key of the authority is not an elliptic-curve key")
-        if key.public_key() != self._certificate.public_key():
+        if not (own := [each for each in listed if each.public_key() == key.public_key()]):
             raise ValueError("the key of the authority does not belong to its certificate")
+        self._certificate = max(own, key=lambda each: each.not_valid_after_utc)
         self._key = key
+        self.pair = Pair(self._certificate.public_bytes(serialization.Encoding.PEM), pair.key)
 
     @classmethod
     def create(cls, common_name: str, now: datetime) -> Authority:
@@ -77,11 +84,7 @@ class Authority:
         return cls(_pair(builder.sign(key, hashes.SHA256()), key))
 
     def has_signed(self, pem: bytes) -> bool:
-        try:
-            _load(pem).verify_directly_issued_by(self._certificate)
-        except InvalidSignature, TypeError, ValueError:
-            return False
-        return True
+        return is_signed_by(pem, self.pair.certificate)
 
     def issue(
         self,
@@ -142,6 +145,15 @@ def own_certificate(directory: Path, hosts: Sequence[str], years: int) -> tuple[
     return certificate, key_file
 
 
+def is_signed_by(pem: bytes, authorities: bytes) -> bool:
+    """Return whether any CA in `authorities` has signed the first certificate of a PEM file."""
+    for authority in _load_each(authorities):
+        with suppress(InvalidSignature, TypeError, ValueError):
+            _load(pem).verify_directly_issued_by(authority)
+            return True
+    return False
+
+
 def expires_soon(pem: bytes, now: datetime) -> bool:
     """Return whether the first certificate of a PEM file expires within `EXPIRES_SOON`.
 
@@ -178,6 +190,12 @@ def _load(pem: bytes) -> x509.Certificate:
         return x509.load_pem_x509_certificate(pem)
     except x509.InvalidVersion as error:
         raise ValueError(str(error)) from error
+
+
+def _load_each(pem: bytes) -> Iterator[x509.Certificate]:
+    for block in split_blocks(pem):
+        with suppress(ValueError):
+            yield _load(block)
 
 
 def _name(kind: x509.ObjectIdentifier, text: str) -> x509.Name:

@@ -26,6 +26,11 @@ def tidied(pem: bytes, *, keep_damage: bool = False) -> bytes:
     return before + b"".join(_tidied(each) or (each if keep_damage else b"") for each in pieces)
 
 
+def split_blocks(pem: bytes) -> list[bytes]:
+    """Cut `pem` before each block. The pieces add up to the whole, comments included."""
+    return _BEGIN.split(pem)
+
+
 def is_damaged(pem: bytes) -> bool:
     return not all(map(_tidied, _BEGIN.split(pem)[1:]))
 

@@ -6,8 +6,8 @@ all hosts. A user's certificate would also pass at the peer port, because the au
 ``--peer-cert-allowed-cn`` among the members' flags prevents that.
 
 Existing files are kept, so the same command can add a user later. An existing certificate that is
-no longer usable is an error, and ``--force`` reissues it. The CA is never replaced, and files that
-it did not sign are moved aside instead of being overwritten.
+no longer usable is an error, and ``--force`` reissues it. Only `rotation` replaces the CA, and
+files that it did not sign are moved aside instead of being overwritten.
 """
 
 import sys
@@ -26,6 +26,7 @@ from kvstore.tls.certificates import (
     Authority,
     Pair,
     hosts_of,
+    is_signed_by,
     make_private_directory,
     valid_until,
 )
@@ -39,7 +40,9 @@ SERVER: Final = "server"
 PEER: Final = "peer"
 """Base names of the files. `SERVER` and `PEER` are also the certificates' common names."""
 
-_KEY_RULES: Final = (b"/ca.key", b"/server.key", b"/peer.key", b"/client-*.key", b"/*.old-*/*.key")
+_KEY_RULES: Final = (
+    b"/ca.key", b"/ca-next.key", b"/server.key", b"/peer.key", b"/client-*.key", b"/*.old-*/*.key",
+)  # fmt: skip
 """The private keys in a folder, as git's patterns."""
 
 
@@ -124,20 +127,21 @@ def make_certificates(
     """
     try:
         authority, is_new = _authority(folder, now)
+        trusted = b"" if is_new else folder.files(AUTHORITY)[0].read_bytes()
         entries = [Entry(AUTHORITY, "signs the others", authority.pair, is_new)]
         wanted = [(name, name, tuple(hosts)) for name in (SERVER, PEER)]
         wanted += [(f"client-{user}", user, ()) for user in users]
         for name, common_name, names in wanted:
             pair = None if force else _existing(folder, name)
             if pair is not None:
-                _check_kept(folder, name, pair, authority, names, now)
+                _check_kept(folder, name, pair, trusted, names, now)
             final_pair = pair or authority.issue(
                 common_name, names, PEER_USAGE if names else CLIENT_USAGE, now, years
             )
             owner = ", ".join(hosts_of(final_pair.certificate)) or f"user {common_name}"
             entries.append(Entry(name, owner, final_pair, pair is None))
         make_private_directory(folder.path)
-        _hide_keys_from_git(folder)
+        hide_keys_from_git(folder)
         for entry in entries:
             if entry.new:
                 _move_foreign_aside(folder, entry.name, authority)
@@ -147,7 +151,7 @@ def make_certificates(
     return entries
 
 
-def _hide_keys_from_git(folder: Folder) -> None:
+def hide_keys_from_git(folder: Folder) -> None:
     """Add the missing rules to the folder's ``.gitignore``. It may hold the user's files too."""
     path = folder.path / ".gitignore"
     old = path.read_bytes() if path.exists() else b""
@@ -178,9 +182,10 @@ def _authority(folder: Folder, now: datetime) -> tuple[Authority, bool]:
         return Authority.create("kvstore CA", now), True
     certificate, _ = folder.files(AUTHORITY)
     try:
-        if valid_until(pair.certificate) <= now:
-            raise ValueError("it has expired; remove it to begin with a new authority")
-        return Authority(pair), False
+        authority = Authority(pair)
+        if valid_until(authority.pair.certificate) <= now:
+            raise ValueError("it has expired; replace it, beginning with --rotate-ca=add")
+        return authority, False
     except ValueError as error:
         raise CertsError(f"{certificate}: {error}") from error
 
@@ -200,14 +205,14 @@ def _check_kept(
     folder: Folder,
     name: str,
     pair: Pair,
-    authority: Authority,
+    trusted: bytes,
     hosts: Sequence[str],
     now: datetime,
 ) -> None:
     """Raise `CertsError` if an existing certificate would not work."""
     try:
         missing = [host for host in hosts if host not in hosts_of(pair.certificate)]
-        if not authority.has_signed(pair.certificate):
+        if not is_signed_by(pair.certificate, trusted):
             problem = f"is not signed by {folder.files(AUTHORITY)[0]}"
         elif valid_until(pair.certificate) <= now:
             problem = "has expired"
