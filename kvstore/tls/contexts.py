@@ -12,6 +12,7 @@ import contextlib
 import logging
 import os
 import ssl
+import weakref
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -38,6 +39,8 @@ VERSIONS: Final = {"TLS1.2": ssl.TLSVersion.TLSv1_2, "TLS1.3": ssl.TLSVersion.TL
 
 
 _Stamp = tuple[tuple[int, int, int], ...]
+
+_ALL_RELOADING: Final[weakref.WeakSet[_Reloading[Any]]] = weakref.WeakSet()
 
 log = logging.getLogger("kvstore.tls.contexts")
 
@@ -253,8 +256,25 @@ class ClientTls:
         return context
 
 
+def in_use(path: Path) -> set[bytes]:
+    """Return the contents of a certificate file that this process's next handshakes would use.
+
+    They differ from the file after a renewal that cannot be loaded, such as one without its key.
+    """
+    found = set()
+    for reloading in list(_ALL_RELOADING):
+        if path in reloading.certificates:
+            reloading.get()
+            found.add(reloading.certificates[path])
+    return found
+
+
 class _Reloading[Loaded]:
-    """A value loaded from files, and reloaded when they change."""
+    """A value loaded from files, and reloaded when they change.
+
+    Attributes:
+        certificates: the contents of the files with certificates, as of the last successful load.
+    """
 
     def __init__(self, files: Sequence[str], make: Callable[[], Loaded]) -> None:
         self._files = tuple(filter(None, files))
@@ -263,6 +283,8 @@ class _Reloading[Loaded]:
         self._found = make()
         self._damaged = self._damaged_files()
         self._warned_stamp: _Stamp | None = None
+        self.certificates = self._read_certificates()
+        _ALL_RELOADING.add(self)
 
     def get(self) -> Loaded:
         """Return the value, reloading it if a file has changed. If that fails, keep the old one."""
@@ -273,6 +295,7 @@ class _Reloading[Loaded]:
                 if half_written := damaged - self._damaged:
                     raise TlsError(f"{min(half_written)} has an incomplete PEM block")
                 self._found = self._make()
+                self.certificates = self._read_certificates()
                 self._damaged = damaged
                 self._stamp = stamp
             except TlsError as error:
@@ -280,6 +303,10 @@ class _Reloading[Loaded]:
                     log.warning("keeping the TLS files read before: %s", error)
                     self._warned_stamp = stamp
         return self._found
+
+    def _read_certificates(self) -> dict[Path, bytes]:
+        contents = {Path(path): _read(path) for path in self._files}
+        return {path: pem for path, pem in contents.items() if b"CERTIFICATE-----" in pem}
 
     def _damaged_files(self) -> set[str]:
         return {path for path in self._files if is_damaged(_read(path))}

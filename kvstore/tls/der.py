@@ -233,6 +233,16 @@ def read_pem(pem: bytes) -> list[Certificate]:
     return certificates
 
 
+@lru_cache(maxsize=16)  # each scrape asks, and a bundle of CAs may be large
+def first_expiry(pem: bytes) -> datetime:
+    """Return when the first of a PEM file's certificates expires. Raises ValueError if it has none.
+
+    A certificate does not count if the file also has its renewal, with the same subject and key.
+    """
+    by_end = sorted(read_pem(pem), key=lambda each: each.validity[1])
+    return min({(each.subject, each.public_key): each.validity[1] for each in by_end}.values())
+
+
 def attributes(name: bytes) -> list[tuple[str, tuple[int, bytes]]]:
     """Return the (object identifier, (tag, value)) pairs of a subject or issuer."""
     pairs = (elements(pair) for part in items(content(name), _SET) for pair in items(part))

@@ -1,7 +1,7 @@
 """Warn before certificates expire: in the log at start and once a day, and by a metric.
 
 An expired certificate fails every new connection, on all members whose certificates were issued on
-the same day. The files are read each time, because they may be renewed while the server runs.
+the same day. A file may be renewed while the server runs, which counts once the server can load it.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ from typing import Final
 
 from kvstore.server.config.config import Config
 from kvstore.tls import der
+from kvstore.tls.contexts import in_use
 from kvstore.tls.settings import EXPIRES_SOON, OWN_CERTIFICATE
 
 DAY_S: Final = 86_400.0
@@ -34,7 +35,7 @@ def certificate_files(config: Config) -> dict[str, Path]:
 
 
 def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
-    """Return the seconds until each certificate expires; negative if it has.
+    """Return the seconds until the first certificate of each file expires; negative if it has.
 
     Files without a certificate are left out: one may be half written at the moment, and at start
     they are an error.
@@ -43,8 +44,8 @@ def seconds_left(files: Mapping[str, Path]) -> dict[str, float]:
     seconds = {}
     for name, path in files.items():
         try:
-            first, *_ = der.read_pem(path.read_bytes())
-            seconds[name] = (first.validity[1] - now).total_seconds()
+            end = min(map(der.first_expiry, in_use(path) or {path.read_bytes()}))
+            seconds[name] = (end - now).total_seconds()
         except OSError, ValueError:
             continue
     return seconds

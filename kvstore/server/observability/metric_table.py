@@ -39,7 +39,8 @@ def _histogram(text: str, buckets: tuple[float, ...], *labels: str) -> Spec:
 
 _SERVER: Final = {
     "etcd_cluster_version": _gauge("Version of the cluster.", "cluster_version"),
-    "etcd_server_version": _gauge("Version of this server.", "server_version"),
+    "etcd_server_version": _gauge("The etcd version that clients see.", "server_version"),
+    "kvstore_server_release": _gauge("Always 1. The label is kvstore's own version.", "release"),
     "etcd_server_id": _gauge("ID of this member, hexadecimal.", "server_id"),
     "etcd_server_feature_enabled": _gauge("1 for a feature gate that is on.", "name", "stage"),
     "etcd_server_has_leader": _gauge("1 if this member knows a leader, else 0."),
@@ -229,7 +230,8 @@ _NETWORK: Final = {
 
 _PROCESS: Final = {
     "kvstore_tls_certificate_expires_in_seconds": _gauge(
-        "Seconds until a certificate expires. The label names the flag that sets the file.",
+        "Seconds until a certificate or CA in use expires, the earliest of each file. The label"
+        " names the flag that sets the file.",
         "certificate",
     ),
     "os_fd_used": _gauge("File descriptors in use."),

@@ -6,7 +6,7 @@ Nothing here runs while requests are served: the parts only count plain ints and
 import asyncio
 from collections.abc import Callable, Mapping
 
-from kvstore.api.version import VERSION
+from kvstore.api.version import VERSION, own_version
 from kvstore.pb import rpc_pb2
 from kvstore.server.client_port.calls import Timing
 from kvstore.server.client_port.router import GrpcRouter
@@ -104,6 +104,7 @@ class ServerMetrics:
         raft = core.member.raft
         values: dict[str, Value] = {
             "etcd_server_version": {(VERSION,): 1},
+            "kvstore_server_release": {(own_version(),): 1},
             "etcd_server_id": {(f"{raft.id:x}",): 1},
             "etcd_server_feature_enabled": {
                 (name, gate.stage.upper()): int(name in config.feature_gates)

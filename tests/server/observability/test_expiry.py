@@ -5,10 +5,15 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric.ec import EllipticCurvePrivateKey
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, load_pem_private_key
 
 from kvstore.server.config.config import Config
 from kvstore.server.observability.expiry import certificate_files, seconds_left, warn_of_expiry
 from kvstore.tls.certificates import EXPIRES_SOON, PEER_USAGE, YEAR, Authority, own_certificate
+from kvstore.tls.contexts import ServerTls
 from kvstore.tls.settings import TlsSettings
 from tests.harness.cluster import Cluster
 from tests.harness.prometheus import scrape
@@ -52,6 +57,34 @@ def test_a_renewed_certificate_is_noticed(tmp_path: Path) -> None:
     assert seconds_left(files)["cert-file"] > EXPIRES_SOON.total_seconds()
     path.write_text("half written")
     assert seconds_left(files) == {}
+
+
+def test_the_earliest_certificate_of_a_file_counts(tmp_path: Path) -> None:
+    lasting = issue(tmp_path / "a.pem", 100 * HOUR).read_bytes()
+    path = issue(tmp_path / "b.pem", HOUR)
+    path.write_bytes(lasting + path.read_bytes())
+    assert 0 < seconds_left({"ca": path})["ca"] <= HOUR.total_seconds()
+
+
+def test_a_ca_does_not_count_beside_its_renewal(tmp_path: Path) -> None:
+    now = datetime.now(UTC)
+    old = Authority.create("ca", now - 11 * YEAR).pair
+    key, name = load_pem_private_key(old.key, None), x509.Name.from_rfc4514_string("CN=ca")
+    assert isinstance(key, EllipticCurvePrivateKey)
+    renewal = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + YEAR)
+    path = tmp_path / "ca.pem"
+    path.write_bytes(renewal.sign(key, SHA256()).public_bytes(Encoding.PEM) + old.certificate)
+    assert seconds_left({"ca": path})["ca"] > EXPIRES_SOON.total_seconds()
+
+
+def test_a_renewal_counts_only_once_it_can_be_loaded(tmp_path: Path) -> None:
+    path, key = issue(tmp_path / "cert.pem", HOUR), tmp_path / "cert.key"
+    serving = ServerTls(TlsSettings(cert_file=str(path), key_file=str(key)))
+    issue(tmp_path / "new.pem", YEAR).replace(path)
+    assert seconds_left({"cert": path})["cert"] <= HOUR.total_seconds()
+    (tmp_path / "new.key").replace(key)
+    assert seconds_left({"cert": path})["cert"] > EXPIRES_SOON.total_seconds()
+    assert serving.context()
 
 
 def test_all_certificates_of_a_member_are_watched(tmp_path: Path) -> None:
