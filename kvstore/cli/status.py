@@ -12,11 +12,13 @@ from typing import Final
 from kvstore.cli.connection import settings_of
 from kvstore.cli.flag_parser import FlagParser
 from kvstore.cli.global_flags import add_flags
-from kvstore.client import InvalidSetting
+from kvstore.cli.status_expiry import expiry_reports, unchecked
+from kvstore.client import InvalidSetting, Tls
 from kvstore.client.settings import Settings
 from kvstore.dashboard.monitor.cluster import FRESH_S, ClusterMonitor
 from kvstore.dashboard.monitor.commands import exports
-from kvstore.dashboard.monitor.state import ClusterState, MemberState
+from kvstore.dashboard.monitor.state import ClusterState, MemberState, Problem
+from kvstore.system.clock import utc_now
 from kvstore.system.console import is_closed_pipe
 from kvstore.text.printable import printable
 from kvstore.text.table import table
@@ -27,8 +29,8 @@ EXIT_USAGE: Final = 2
 EXIT_CTRL_C: Final = 130
 _WIDTH: Final = 100
 _HEAD: Final = (
-    "NAME", "STATE", "ENDPOINT", "VERSION", "TERM", "COMMITTED", "APPLIED", "BEHIND", "READ",
-    "FSYNC", "DATABASE",
+    "NAME", "STATE", "ENDPOINT", "RELEASE", "VERSION", "TERM", "COMMITTED", "APPLIED", "BEHIND",
+    "READ", "FSYNC", "DATABASE",
 )  # fmt: skip
 
 
@@ -56,10 +58,13 @@ def main(arguments: Sequence[str], environment: Mapping[str, str] = os.environ) 
         return EXIT_USAGE
     except KeyboardInterrupt:
         return EXIT_CTRL_C
+    expired, warnings = expiry_reports(state, settings.tls or Tls(), utc_now())
+    state.problems += expired
     if options.write_out == "json":
-        output = json.dumps({"healthy": not state.problems, **asdict(state)})
+        listed = [asdict(warning) for warning in warnings]
+        output = json.dumps({"healthy": not state.problems, **asdict(state), "warnings": listed})
     else:
-        output = in_words(state, settings, endpoints)
+        output = in_words(state, settings, endpoints, warnings)
     try:
         print(output, flush=True)
     except OSError as error:
@@ -83,17 +88,22 @@ async def _observe(settings: Settings) -> tuple[ClusterState, str]:
         await monitor.close()
 
 
-def in_words(state: ClusterState, settings: Settings, endpoints: str) -> str:
-    """Return the summary, a table of members, and the problems with their commands."""
+def in_words(
+    state: ClusterState, settings: Settings, endpoints: str, warnings: Sequence[Problem] = ()
+) -> str:
+    """Return the summary, a table of members, and the problems and warnings with their commands."""
     rows = [_HEAD, *(_row(member, state) for member in state.members)]
     parts = [printable(state.summary)]
     if any(member.answers for member in state.members):
-        facts = filter(None, [_activity(state), printable(state.comparison.text)])
+        facts = filter(
+            None, map(printable, [_activity(state), state.comparison.text, unchecked(state)])
+        )
         parts += [table([list(map(printable, row)) for row in rows]), "\n".join(facts)]
     wrapper = textwrap.TextWrapper(_WIDTH, subsequent_indent="  ", break_on_hyphens=False)
-    for problem in state.problems:
-        text = wrapper.fill(f"! {printable(problem.text)}")
-        parts.append(f"{text}\n{textwrap.indent(problem.command, '    ')}")
+    for mark, problems in (("!", state.problems), ("Warning:", warnings)):
+        for problem in problems:
+            text = wrapper.fill(f"{mark} {printable(problem.text)}")
+            parts.append(f"{text}\n{textwrap.indent(problem.command, '    ')}")
     lacks_endpoints = any("ETCDCTL_ENDPOINTS=" not in problem.command for problem in state.problems)
     if lacks_endpoints or (state.problems and (settings.tls or settings.user)):
         # With --cluster, they must log in at every member.
@@ -115,7 +125,8 @@ def _row(member: MemberState, state: ClusterState) -> tuple[str, ...]:
     progress = (member.term or None, member.commit_index, member.applied_index, member.lag)
     counts = ("-" if each is None else f"{each:,}" for each in progress)
     times = ("-" if ms is None else f"{ms:.1f} ms" for ms in (member.read_ms, member.fsync_ms))
-    return (member.name, role, member.endpoint or "-", member.version or "-", *counts, *times, size)
+    texts = (text or "-" for text in (member.endpoint, member.release, member.version))
+    return (member.name, role, *texts, *counts, *times, size)
 
 
 def _activity(state: ClusterState) -> str:

@@ -24,6 +24,7 @@ VARYING = {
     r"\b[\d,]+ (?=calls|succeeded|failed;|reads/s|writes/s)": r"[\d,]+ ",
     r"(?<=[Rr]evision )\d+|(?<=term )\d+|(?<=version )\d+(?=\))": r"\d+",
     r"(?<=\.\d\d) \d+ \d+ \d+(?= \d+ )": r" \d+ \d+ \d+",  # a member's term and indexes
+    r"(?<=\.0) (?=3\.6\.\d+ )": r"(?:\.dev0)? ",  # a member's release, before it is out
     r"(?<=token=)[\w-]+": r"[\w-]+",
     r"\b\d{4}-\d\d-\d\d\b": r"[\d-]+",
     r"\b(?:[0-9a-f]{8,}|\d{4,})\b": r"[0-9a-f]+",  # ids, hashes, ports and pids

@@ -302,6 +302,14 @@ def take_metrics(state: MemberState, metrics: Metrics) -> None:
     state.watchers = integer("etcd_debugging_mvcc_watcher_total")
     state.keys = integer("etcd_debugging_mvcc_keys_total")
     state.is_kvstore = integer("kvstore_reads_refused_total") is not None
+    if releases := present("kvstore_server_release"):
+        state.release = releases[0].get("release", "")
+    elif state.is_kvstore:
+        state.release = "<0.13.0"
+    elif present("etcd_server_go_version"):
+        state.release = "etcd"
+    for labels, left_s in metrics.series("kvstore_tls_certificate_expires_in_seconds"):
+        state.certificates[labels.get("certificate", "")] = left_s
     state.db_bytes = integer("etcd_mvcc_db_total_size_in_bytes")
     state.quota_bytes = max(integer("etcd_server_quota_backend_bytes") or 0, 0) or None
     state.alarms_known = state.is_kvstore  # etcd 3.5 has no such metric

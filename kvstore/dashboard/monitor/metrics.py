@@ -18,13 +18,14 @@ from kvstore.tls import der
 from kvstore.tls.pem import tidied_path
 
 _SAMPLE: Final = re.compile(
-    r"^(etcd_(?:server_(?:id|has_leader|is_leader|is_learner|quota_backend_bytes"
+    r"^(etcd_(?:server_(?:id|go_version|has_leader|is_leader|is_learner|quota_backend_bytes"
     r"|proposals_(?:applied|committed)_total)|mvcc_(?:range_total|db_total_size_in_bytes)"
     r"|debugging_mvcc_(?:watcher|keys)_total|debugging_server_alarms"
     r"|network_(?:active|known)_peers|disk_wal_fsync_duration_seconds_(?:sum|count))"
     r"|process_start_time_seconds|kvstore_(?:reads_refused_total|network_peer_(?:unreachable|refused)"
+    r"|tls_certificate_expires_in_seconds|server_release"
     r"|server_(?:history|last_log_(?:term|index)|log_stalled|member_waiting|others_serve)))"
-    r"(?:\{(.*)\})? (\d[\d.e+-]*)$",
+    r"(?:\{(.*)\})? (-?\d[\d.e+-]*)$",
     re.MULTILINE,
 )
 _LABEL: Final = re.compile(r'(\w+)="([^"]*)"')

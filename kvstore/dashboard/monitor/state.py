@@ -74,6 +74,10 @@ class MemberState:
     """Whether a write of its log hangs. It may serve reads all the same."""
     login_withheld: bool = False
     """Whether it needs a login, but got none because its address has no TLS and was not given."""
+    release: str = ""
+    """kvstore's own version, ``<0.13.0`` if it is too old to say, or ``etcd``. Empty if unknown."""
+    certificates: dict[str, float] = field(default_factory=dict)
+    """Seconds until each certificate file expires, by the name of its flag. Empty on etcd."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -6,6 +6,7 @@ import sys
 
 import pytest
 
+from kvstore.api.version import own_version
 from kvstore.client import NoSpace
 from kvstore.cluster.processes.launch import PROGRAM, free_ports
 from kvstore.pb import rpc_pb2
@@ -33,6 +34,8 @@ def test_members_are_found_from_one_endpoint_and_lost_one_by_one(program, tmp_pa
         assert all(m["quota_bytes"] == 2**31 and m["fsync_ms"] > 0 for m in state["members"])
         assert state["members"][0]["commit_index"] <= index + 1  # etcd may set its version late
         assert "follower" in status(first).stdout
+        release = own_version() if program == PROGRAM else "etcd"
+        assert {member["release"] for member in state["members"]} == {release}
 
         stray = f"127.0.0.1:{free_ports(1)[0]}"
         assert stray in settled(f"{first},{stray}", ["endpoint"])["problems"][0]["text"]
@@ -96,6 +99,8 @@ def test_tls_and_users_are_given_as_for_etcdctl(program, tmp_path):
             state = settled(url, [], trust, f"--user={user}")
             assert state["leader"] == state["members"][0]["id"]
             assert state["members"][0]["quota_bytes"] == 2**31
+        is_unchecked = "No metrics say when" in status(url, trust, "--user=root:root").stdout
+        assert is_unchecked == (program != PROGRAM)
         assert (
             "invalid user" in settled(url, ["login"], trust, "--user=app:no")["problems"][0]["text"]
         )
