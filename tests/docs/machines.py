@@ -8,19 +8,27 @@ import re
 import shutil
 import subprocess
 import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import yaml
 
+from kvstore.client import Client
+from kvstore.cluster.credentials.certs import Folder, make_certificates
+from kvstore.cluster.credentials.rotation import STEPS
 from kvstore.cluster.processes.launch import wait_until
 from kvstore.cluster.proxies.links import unshare
 from kvstore.cluster.proxies.links.namespaces import Namespaces
+from kvstore.system.clock import utc_now
+from kvstore.tls.certificates import YEAR
 from tests.docs.pages import ROOT, blocks, commands
 from tests.docs.terminal import BIN, HANG_S, check
 
 STAND_INS = """
 ssh() { (cd "hosts/$1" && "${@:2}"); }
 scp() { local to=${@: -1}; cp "${@:1:$#-1}" "hosts/${to/://}"; }
+sudo() { local words=("${@:3}"); "${words[@]/\\/etc\\/kvstore\\/tls/certs}"; }
 """
 DOCKERFILE = (ROOT / "Dockerfile").read_text()
 
@@ -94,7 +102,7 @@ def restore(host, variables, snapshot):
 
 def page(hosts):
     exports = "".join(f"{each.text}\n" for each in commands(block("user add"))[:2])
-    printed = follow("kvstore certs")
+    printed = follow("kvstore certs --hosts")
     shell(block("scp ").text.replace("10.0.0.3; do", "10.0.0.3 10.0.0.4; do"))
     starts = re.findall(r"On .*:\n\n +(kvstore server(?:.*\\\n)*.*\n)", printed)
     assert starts[0] == block("--initial-cluster=").text
@@ -109,6 +117,7 @@ def page(hosts):
         host.stop()
         host.start("kvstore server", **variables)
         host.logs("ready to serve")
+    change_certificates(exports)
     hosts[3].start(block("--join=").text)
     hosts[3].logs("and votes")
     hosts[2].lose_the_disk()
@@ -122,6 +131,45 @@ def page(hosts):
     shell(f"{exports}kvstore put greeting later")
     go_back(units, Path("backup.db").read_bytes())
     assert "hello" in shell(f"{exports}kvstore get greeting")
+
+
+def change_certificates(exports):
+    """Renew the certificates and replace the CA. No write may fail, each on a new connection."""
+    copying = block("copy_certs()").text.replace("10.0.0.3; do", "10.0.0.3 10.0.0.4; do")
+    definitions = exports + copying.removesuffix("copy_certs\n")
+    folder = Folder(Path("certs"))
+    make_certificates(folder, folder.hosts(), ["root"], utc_now() - 0.99 * YEAR, force=True)
+    shell(copying)
+    old = Folder(Path(shutil.copytree("certs", "old")))
+    written, done = [], threading.Event()
+
+    def write():
+        for number in range(100_000):
+            with Client(f"https://10.0.0.{number % 3 + 1}:2379", tls=folder.of_user("root")) as c:
+                written.append(c.put("count", str(number)))
+            if done.wait(0.02):
+                return
+
+    def write_everywhere():
+        enough = len(written) + 4
+        wait_until(lambda: len(written) >= enough or writer.done(), HANG_S, "writes")
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            follow("Warning:", exports)
+            shell(copying)
+            assert "Warning" not in shell(f"{exports}kvstore status")
+            for step in STEPS:
+                follow(f"certs --rotate-ca={step}", definitions)
+                write_everywhere()
+        finally:
+            done.set()
+        writer.result()
+    shutil.copy("certs/ca.crt", old.path)
+    as_before = " ".join(old.client_flags("root"))
+    health = f"kvstore endpoint health {as_before} --dial-timeout=2s --command-timeout=2s"
+    assert shell(f"{exports}{health} 2>&1 || true").count("is unhealthy") == 3
 
 
 def go_back(units, snapshot):
