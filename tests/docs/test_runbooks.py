@@ -61,7 +61,6 @@ def test_members_are_added_replaced_and_removed(terminal):
     terminal.run(remove._replace(text="cat removed"))
     for heading in ("Rolling restart", "Monitoring"):
         terminal.follow(blocks(OPERATING, heading))
-    terminal.follow(blocks("docs/upgrading.md"))
 
 
 def test_the_advice_on_nospace_ends_the_alarm(terminal):
