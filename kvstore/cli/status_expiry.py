@@ -107,7 +107,7 @@ def _remedy(flag: str, tls: Tls, now: datetime) -> tuple[str, str]:
                 advice = f"Replace the CA. Before and after each step, {_COPY}."
                 return advice, f"{certs} --rotate-ca={step} {clients}"
             if flag not in _AUTHORITIES and (users or flag != "cert"):
-                return f"Renew with this command, and {_COPY}.", f"{certs} --force {clients}"
+                return f"Renew as follows, and {_COPY}.", f"{certs} --force {clients}"
     if flag in _AUTHORITIES:
         advice = "Take that CA out of the file if nothing needs it, or else replace it."
         options = "--rotate-ca=add"
