@@ -51,6 +51,22 @@ def loss_by_replacing(old_path: str, new_path: str) -> str:
             raise SnapshotError(f"the new snapshot is damaged: {error}") from error
 
 
+def loss_by_pruning(old_path: str, new_path: str) -> str:
+    """Like `loss_by_replacing`, but also report a store that was emptied. Reads both files in full.
+
+    Clients may write again at once, so emptied means that none of the old keys has survived. Keys
+    with a lease do not count, because they are meant to vanish.
+
+    Raises:
+        SnapshotError, OSError: one of the files is damaged or cannot be read.
+    """
+    with open_snapshot(old_path) as old, open_snapshot(new_path, check_digest=False) as new:
+        keys = _Progress(old).lasting_keys()
+        if keys and keys.items().isdisjoint(_Progress(new).lasting_keys().items()):
+            return f"the next backup has none of its keys ({len(keys):,} without a lease)"
+    return loss_by_replacing(old_path, new_path)
+
+
 def skipped_revisions(meta: Bucket) -> list[range]:
     """Return the revisions that a snapshot's store has skipped. Raises SnapshotError."""
     key, value, _ = meta.last_up_to(schema.SKIPPED) or (b"", b"", 0)
@@ -96,6 +112,17 @@ class _Progress:
             return status(self._database).total_key
         except SnapshotError:
             return 0
+
+    def lasting_keys(self) -> dict[bytes, int]:
+        """Return the create revision of each live key that has no lease."""
+        keys = {}
+        for _, value in self.writes():
+            written = KeyValue.FromString(value)
+            if written.create_revision and not written.lease:  # a deletion has only the key
+                keys[written.key] = written.create_revision
+            else:
+                keys.pop(written.key, None)
+        return keys
 
     def has_key_from(self, revision: int) -> bool:
         """Return whether a key was created at or before a revision."""
