@@ -22,6 +22,7 @@ from kvstore.cluster.proxies.links import unshare
 from kvstore.cluster.proxies.links.namespaces import Namespaces
 from kvstore.system.clock import utc_now
 from kvstore.tls.certificates import YEAR
+from tests.docs import backup_jobs
 from tests.docs.pages import ROOT, blocks, commands
 from tests.docs.terminal import BIN, HANG_S, check
 
@@ -121,6 +122,7 @@ def page(hosts):
     hosts[3].start(block("--join=").text)
     hosts[3].logs("and votes")
     hosts[2].lose_the_disk()
+    backup_jobs.run_service(hosts[0])
     hosts[2].start("kvstore server", **units[hosts[2]] | unit_variables("tee -a", hosts[2]))
     hosts[2].logs("and votes")
     assert "hello" in shell(f"{exports}kvstore get greeting --endpoints https://10.0.0.3:2379")
@@ -259,6 +261,7 @@ def statefulset(hosts):
         host.logs("and votes")
         wait_until(lambda host=host: probe(host, "readinessProbe"), HANG_S, "it is ready")
     assert shell("kvstore member list --endpoints kvstore:2379").count(", false\n") == 4
+    backup_jobs.run_cronjob(hosts[3], instruction("ENTRYPOINT"))
 
 
 if __name__ == "__main__":

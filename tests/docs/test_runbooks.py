@@ -76,6 +76,7 @@ def test_the_advice_on_nospace_ends_the_alarm(terminal):
 def test_a_restore_goes_back_to_the_backup(terminal):
     starts = grow(terminal)
     terminal.follow(blocks(BACKUP, "Back up"))
+    terminal.follow(blocks(BACKUP, "Schedule backups"))
     terminal.shell(eventually("kvstore put before lost"))
     terminal.close()
     terminal.follow(blocks(BACKUP, "Restore"))

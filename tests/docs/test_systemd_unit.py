@@ -21,26 +21,34 @@ needs_systemd = pytest.mark.skipif(
 )
 
 
-def installed_here() -> str:
+def installed_here(unit: Path = UNIT) -> str:
     """Return the unit with the path of this environment's program."""
-    return UNIT.read_text().replace("/opt/kvstore/bin", str(Path(sys.executable).parent))
+    return unit.read_text().replace("/opt/kvstore/bin", str(Path(sys.executable).parent))
 
 
-def complaints(text: str, directory: Path) -> str:
+def complaints(text: str, directory: Path, name: str = UNIT.name) -> str:
     """Return what systemd says about a unit. It only warns about a setting that it ignores."""
-    path = directory / UNIT.name
+    path = directory / name
     path.write_text(text)
     command = ["systemd-analyze", "verify", str(path)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=START_S)
     lines = done.stderr.splitlines()
     if done.returncode:
         return f"exit code {done.returncode}: {done.stderr}"
-    return "\n".join(line for line in lines if UNIT.name in line)
+    return "\n".join(line for line in lines if name in line)
 
 
 @needs_systemd
 def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert complaints(installed_here(), tmp_path) == ""
+
+
+@needs_systemd
+def test_systemd_accepts_the_backup_timer_and_its_service(tmp_path: Path) -> None:
+    for name in ("kvstore-backup.service", "kvstore-backup.timer"):
+        text = installed_here(UNIT.with_name(name))
+        assert complaints(text, tmp_path, name) == ""
+    assert "hourlyy" in complaints(text.replace("=hourly", "=hourlyy"), tmp_path, name)
 
 
 @needs_systemd

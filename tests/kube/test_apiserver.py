@@ -9,6 +9,7 @@ demands all that were ever acknowledged.
 import http.client
 import json
 import re
+import shlex
 import threading
 import time
 from collections.abc import Callable, Iterator
@@ -19,6 +20,7 @@ from typing import Any
 import pytest
 
 from kvstore.cluster.processes.launch import wait_until
+from tests.docs.pages import blocks
 from tests.harness.cluster import reference_under_test
 from tests.harness.secure import SecureCluster, make
 from tests.kube.control_plane import ControlPlane, missing, version
@@ -361,6 +363,19 @@ def test_the_statefulset_of_the_manual_is_accepted_under_the_strictest_policy(pl
     file = Path(__file__).parents[2] / "docs/statefulset.yaml"
     strictly = ("--dry-run=server", "--validate=strict", "--warnings-as-errors")
     assert kubectl("apply", "-n", "manual", *strictly, "-f", str(file)).count("created") == 4
+
+
+def test_the_backup_job_of_the_manual_is_accepted_under_the_strictest_policy(plane: Plane) -> None:
+    kubectl = plane.control.kubectl
+    kubectl("create", "namespace", "backups")
+    fetch = shlex.split(blocks("docs/backup.md", "In Kubernetes")[1].text.partition("\nkubectl")[0])
+    pod = json.loads(kubectl("-n", "backups", "--dry-run=client", "-ojson", *fetch[1:]))
+    [container] = pod["spec"]["containers"]
+    assert (container["args"][0], container["volumeMounts"][0]["name"]) == ("sleep", "backups")
+    kubectl("label", "namespace", "backups", "pod-security.kubernetes.io/warn=restricted")
+    file = Path(__file__).parents[2] / "docs/cronjob.yaml"
+    strictly = ("--dry-run=server", "--validate=strict", "--warnings-as-errors")
+    assert kubectl("apply", "-n", "backups", *strictly, "-f", str(file)).count("created") == 2
 
 
 def test_every_object_is_found_at_the_end(plane: Plane) -> None:
