@@ -119,7 +119,7 @@ def fetch(
         if file is not sys.stdout.buffer:
             file.seek(0)
             file.truncate()
-    raise SnapshotError(f"no member gave a snapshot{advice}")
+    raise SnapshotError(f"none of these members gave a snapshot{advice}")
 
 
 def _separate(endpoints: str) -> list[str]:

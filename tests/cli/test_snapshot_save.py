@@ -129,7 +129,7 @@ def test_members_that_are_down_hung_or_blamed_are_passed_over(hosts, tmp_path):
     variables = {"ETCDCTL_ENDPOINTS": f"{bad[0]},{blamed.endpoint}"}
     done = run_here(words, variables)
     assert (done.returncode, list(folder.glob("*.db"))) == (1, [saved])
-    [advice] = re.findall(r"Error: no member gave .*`kvstore (snapshot save .*)`", done.stderr)
+    [advice] = re.findall(r"Error: none of these .*`kvstore (snapshot save .*)`", done.stderr)
     assert run_here(advice.replace("FILE", f"{tmp_path}/f").split(), variables).returncode == 0
 
 
