@@ -129,7 +129,7 @@ def page(hosts):
     assert shell(f"{exports}kvstore member list").count(", false\n") == 4
     follow('"10.0.0.4" {print', exports)
     assert hosts[3].process.wait(HANG_S) == 0
-    follow("save backup.db --endpoints", exports)
+    follow("$ kvstore snapshot save backup.db", exports)
     shell(f"{exports}kvstore put greeting later")
     go_back(units, Path("backup.db").read_bytes())
     assert "hello" in shell(f"{exports}kvstore get greeting")
