@@ -27,6 +27,7 @@ _LISTING: Final = re.compile(
     r'|"header"\s*:\s*\{\s*(\}|"(cluster_id|member_id|revision|raft_term)"))'
 )
 """The beginning of an array or a response. A mapping, too, may have a key such as "count"."""
+_UNQUOTED_KEY: Final = re.compile(r"\{\s*[\w']")
 _RECORD_FIELDS: Final = frozenset(
     {"key", "key_base64", "value", "value_base64", "create_revision", "mod_revision"}
 )
@@ -75,6 +76,9 @@ class Reader:
         if self.at_end() or any(each.match(self._text, start) for each in (_INCOMPLETE, _LISTING)):
             return None
         is_json = self._text[start] == "{"
+        if _UNQUOTED_KEY.match(self._text, start):
+            self._advance(start)
+            raise self._error("this is not JSON. If it is YAML, begin the file with the line ---")
         if is_json:
             fields, end = self._decoded(json.JSONDecoder(parse_int=str), start)
             if _is_record(fields) or self._after_space(end) < len(self._text):

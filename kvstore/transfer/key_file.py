@@ -85,5 +85,5 @@ def _naming(name: str) -> Iterator[None]:
         raise BadFile(f"{name}: {error}") from None
     except grpc.RpcError as error:
         if isinstance(refusal(error), NoSpace):
-            raise BadFile(f"{name}: the cluster's quota leaves no space for its keys") from None
+            raise BadFile(f"{name}: its keys exceed the cluster's quota") from None
         raise

@@ -123,10 +123,11 @@ def _yaml_tokens(text: str) -> Iterator[_Token]:
         lines = [mark.line + 1 for mark in (error.problem_mark, error.context_mark) if mark]
         context = f", {error.context} from line {lines[-1]}" if error.context else ""
         why = f"line {lines[0]}: this is not YAML ({error.problem}{context})"
+        advice = "A value with signs such as : * or \\ needs single quotes"
         for number, content in enumerate(text.split("\n", lines[0])[: lines[0]], 1):
             if number >= lines[-1] - 1 and (found := _FALSE_SPACE.search(content)):
-                why += f". Line {number} has {found[0][-1]!a}, where YAML needs a space"
-        raise BadFile(why) from None
+                advice = f"Line {number} has {found[0][-1]!a}, where YAML needs a space"
+        raise BadFile(f"{why}. {advice}") from None
 
 
 class _Composer:

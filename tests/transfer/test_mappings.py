@@ -127,6 +127,7 @@ def test_own_keys_win_over_merged_ones_wherever_they_stand():
         ("a: 1\nb: 2\n'': 3", "the key is empty"),
         ("a: 1\nb: 2\n<<: 3", "<< can merge only mappings"),
         ("a: 1\n---\nb: 2", "a second document begins"),
+        ("\n\n{a: 1}", "this is not JSON. If it is YAML, begin the file with the line ---"),
         ("# keys\n\n- a: 1", "expected a mapping"),
         ("# keys\n\nHOST=a", "expected a mapping"),
     ],

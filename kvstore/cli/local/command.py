@@ -22,7 +22,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvstore.cli.local.description import LOGIN_VARIABLES, Description
+from kvstore.cli.local.description import Description, own_login
 from kvstore.cluster.processes.program import connect
 from kvstore.system import process_table
 from kvstore.system.inherited import stream_for_child
@@ -59,7 +59,7 @@ def require_runnable(program: str) -> None:
 
 def run_command(words: Sequence[str], cluster: Description, note_pid: Callable[[int], None]) -> int:
     """Run a command on a cluster, and return its code as `subprocess` does. Raises OSError."""
-    login = {name: os.environ[name] for name in LOGIN_VARIABLES if name in os.environ}
+    login = {name: os.environ[name] for name in own_login()}
     more = cluster.variables | login | {"PATH": _search_path()}
     command, environment = connect(words, cluster.addresses, more)
     needs_group = not process_table.is_available() and not _has_controlling_terminal()

@@ -21,12 +21,16 @@ class Contents:
             client has reached the data yet. After a "reset" has, clients may have gone on with it.
         previous: the name of the backup directory that the last restore has kept.
         obsolete: the names of those to delete once the restored cluster serves.
+        restored_revision: the revision at which the last restored cluster began to serve.
+        is_unreported: the user had left when that restore ended, and may take it for interrupted.
     """
 
     imported: str = ""
     unfinished: Literal["", "import", "reset", "restore"] = ""
     previous: str = ""
     obsolete: list[str] = field(default_factory=list)
+    restored_revision: int = 0
+    is_unreported: bool = False
 
     @classmethod
     def load(cls, directory: Path) -> Self:

@@ -18,6 +18,14 @@ DIRECTORY_VARIABLE: Final = "KVSTORE_LOCAL_DIR"
 """Names the cluster for ``kvstore fault``, and for ``--env`` and ``--json``."""
 LOGIN_VARIABLES: Final = ("ETCDCTL_USER", "ETCDCTL_PASSWORD")
 """The user's own values stay, because the cluster knows at most root's password."""
+_EXPORTED_LOGIN: Final = "KVSTORE_LOCAL_USER"
+"""Repeats an ``ETCDCTL_USER`` that we have set, so that the next cluster may replace it."""
+
+
+def own_login() -> set[str]:
+    """Return the login variables that the user has set."""
+    is_ours = os.environ.get("ETCDCTL_USER") == os.environ.get(_EXPORTED_LOGIN)
+    return (os.environ.keys() & LOGIN_VARIABLES) - ({"ETCDCTL_USER"} if is_ours else set())
 
 
 class Phase(StrEnum):
@@ -96,13 +104,13 @@ class Description:
 
     @property
     def client_variables(self) -> dict[str, str]:
-        lacks_login = self.login and os.environ.keys().isdisjoint(LOGIN_VARIABLES)
-        return self.addresses.variables | ({"ETCDCTL_USER": self.login} if lacks_login else {})
+        names = ("ETCDCTL_USER", _EXPORTED_LOGIN) if self.login and not own_login() else ()
+        return self.addresses.variables | dict.fromkeys(names, self.login)
 
     def as_shell(self) -> str:
         """Return the lines of ``--env``, for the shell that has started this process."""
         exported = self.variables | exemptions(os.environ)
-        stale = (conflicting(exported) & os.environ.keys()) - {*exported, *LOGIN_VARIABLES}
+        stale = (conflicting(exported) & os.environ.keys()) - {*exported, *own_login()}
         lines = [f"unset {name}\n" for name in sorted(stale)]
         lines += [f"export {name}={shlex.quote(value)}\n" for name, value in exported.items()]
         return "".join(lines)

@@ -73,6 +73,10 @@ class Caller:
                 break
         return False
 
+    def has_left(self) -> bool:
+        """A client sends nothing unasked, so a readable socket is a closed one."""
+        return bool(select.select([self._connection], [], [], 0)[0])
+
     def _send(self, message: dict[str, str]) -> None:
         with contextlib.suppress(ConnectionError):
             self._connection.sendall(json.dumps(message).encode() + b"\n")

@@ -198,12 +198,12 @@ class LocalFaults:
                 reset.run(cluster, options)
             else:
                 self._check_added_members()
-                restore.ask(cluster.directory, Path(file), options, confirm)
+                restore.ask(cluster, Path(file), options, confirm)
                 restore.restore(cluster, Path(file), read_options(cluster.directory))
                 self._release_members()
                 start_members(cluster)
                 cluster.refresh_proxies()
-                restore.finish(cluster)
+                restore.finish(cluster, caller.has_left)
         except LocalError as error:
             return Response(error=str(error))
         cluster.try_login(password)

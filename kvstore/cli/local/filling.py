@@ -21,7 +21,7 @@ class Filling:
         self._options = options
         self._data_dir = data_dir
         self._file: Path | None = getattr(options, "import")
-        self.has_source = bool(self._file or options.users)
+        self._has_source = bool(self._file or options.users)
 
     @cached_property
     def _reset(self) -> Reset:
@@ -51,7 +51,7 @@ class Filling:
         data_dir = self._data_dir
         if options.restore:
             consent = RepairOptions(is_agreed=options.yes)
-            restore.ask(data_dir, options.restore, consent, supervisor.confirm)
+            restore.ask(cluster, options.restore, consent, supervisor.confirm)
             restore.restore(cluster, options.restore, layout)
             return True
         unfinished = Contents.load(data_dir).unfinished
@@ -63,7 +63,7 @@ class Filling:
                 f" --reset. To serve the keys as they are, delete {data_dir / contents.FILE}"
             )
         is_new = not directory.has_run(data_dir)
-        if not (options.reset or unfinished == "import" or (is_new and self.has_source)):
+        if not (options.reset or unfinished == "import" or (is_new and self._has_source)):
             return False
         reset = self._reset
         login = repairs or repair_options.from_arguments(options)

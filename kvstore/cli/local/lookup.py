@@ -89,15 +89,17 @@ def cluster_to_change(defaults: Sequence[Path]) -> Path | None:
 
     Unlike `find_cluster`, it never leaves the project. Raises LocalError.
     """
-    own = [project_folder() / default for default in defaults]
+    project = project_folder()
+    own = [project / default for default in defaults]
     if (named := named_directory(None)) is None:
         return only_running(own)
-    if named.resolve() not in [path.resolve() for path in own] or not stored_flags(named):
-        find_cluster(None)
-        home = _home_of(named).resolve()
-        if not Path.cwd().is_relative_to(_project_of(home) or home):
-            raise _of_another_project(named, Path.cwd())
-    return named
+    if named.resolve() in [(project / each).resolve() for each in DEFAULTS] and stored_flags(named):
+        is_meant = named.resolve() in [path.resolve() for path in own]  # or --tls means the other
+        return named if is_meant else only_running(own)
+    home = _home_of(named).resolve()
+    if not Path.cwd().is_relative_to(_project_of(home) or home):
+        raise _of_another_project(named, Path.cwd())
+    return find_cluster(None)
 
 
 def _is_own(path: Path) -> bool:

@@ -4,7 +4,7 @@ Programs therefore see ordinary events. A new cluster is filled in the same way.
 """
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
@@ -71,8 +71,13 @@ class Reset:
 
     def run(self, cluster: LocalCluster, options: RepairOptions) -> None:
         """Reset a cluster, and say what has changed. Raises LocalError, InterruptedError."""
-        is_first = Contents.load(cluster.directory).unfinished == "import"
+        unfinished = Contents.load(cluster.directory).unfinished
         serving = _serving(cluster)
+        if "NOSPACE" in serving.alarms and self.keys.rows:
+            raise LocalError(
+                "the alarm NOSPACE is raised, so nothing has changed. If a fault has raised it,"
+                " heal that. Otherwise, kvstore status says how to free space"
+            )
         if self.users:
             cluster.root_password = self.users[ROOT].password
         outcome = "Nothing has changed."
@@ -82,18 +87,22 @@ class Reset:
                 self.begin(cluster.directory, is_new=False)
                 outcome = "Only some keys have changed. To finish, run the same command again."
                 changes = self._change_keys(cluster, client)
-                missing = self.users.keys() - set(client.list_users().users)
-                if missing or (self.users and not client.auth_status().enabled):
-                    enable_auth(partial(_call, cluster, client), self.users)
+                if self.users and (unfinished or self._lacks_users(client)):
+                    _repeat(cluster, partial(enable_auth, client.call, self.users))
         except (BadFile, NotInTime, grpc.RpcError) as error:
             cluster.raise_if_stopping()
             why = error.details() if isinstance(error, grpc.RpcError) else error
             raise LocalError(f"{why}\n{outcome}") from None
         replace(Contents.load(cluster.directory), unfinished="").save(cluster.directory)
-        if not is_first:
+        if unfinished != "import":
             cluster.say(f"Reset {cluster.directory.absolute()} to {self}: {changes}.\n")
         elif self.keys.name:
             cluster.say(f"Imported {self}.\n")
+
+    def _lacks_users(self, client: Client) -> bool:
+        """Adding users again would be harmless, but would end the tokens of running programs."""
+        is_missing = self.users.keys() - set(client.list_users().users)
+        return bool(is_missing) or not client.auth_status().enabled
 
     def _change_keys(self, cluster: LocalCluster, client: Client) -> str:
         call = partial(_call, cluster, client)
@@ -115,15 +124,15 @@ class Reset:
             call("KV/Txn", request)
 
         def revoke(lease: rpc_pb2.LeaseStatus) -> None:
-            with ignoring(errors.LEASE_NOT_FOUND):
-                call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease.ID))
+            with ignoring(errors.LEASE_NOT_FOUND):  # it has expired meanwhile
+                client.call("Lease/LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease.ID))
 
         in_batches(to_delete, delete)
         self.keys.write(call, to_put.values())
         # Leases go last: a program that loses one starts anew, and what it then writes must stay.
         leases = client.list_leases().leases
         with ThreadPoolExecutor(_REVOKES_IN_FLIGHT) as threads:
-            list(threads.map(revoke, leases))
+            list(threads.map(partial(_repeat, cluster), (partial(revoke, each) for each in leases)))
         deleted = f"{count(others, 'other key')} and {count(len(leases), 'lease')}"
         return f"wrote {len(to_put):,}, and deleted {deleted}"
 
@@ -134,11 +143,15 @@ class Reset:
 
 
 def _call(cluster: LocalCluster, client: Client, rpc: str, request: Any) -> None:
-    """Make a write that is safe to repeat, even if an election interrupts it."""
+    _repeat(cluster, partial(client.call, rpc, request))
+
+
+def _repeat(cluster: LocalCluster, writes: Callable[[], object]) -> None:
+    """Make writes that are safe to repeat, even if an election interrupts them."""
 
     def attempt() -> None:
         cluster.raise_if_stopping()
-        client.call(rpc, request)
+        writes()
 
     retry(attempt, CALL_S, "the cluster takes a write")
 

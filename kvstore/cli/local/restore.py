@@ -1,7 +1,7 @@
 """Replaces a local cluster's data with a snapshot, and keeps one copy of the previous data."""
 
 import shutil
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 
@@ -17,15 +17,19 @@ from kvstore.cli.local.startup import resume
 from kvstore.server.bootstrap.errors import DataDirError
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.server.storage.errors import StorageError
+from kvstore.text.words import count
 
 
-def ask(data_dir: Path, snapshot: Path, options: RepairOptions, confirm: Confirm | None) -> None:
+def ask(
+    cluster: LocalCluster, snapshot: Path, options: RepairOptions, confirm: Confirm | None
+) -> None:
     """Raise LocalError if a restore would discard data, unless the user agrees."""
+    data_dir = cluster.directory
     if directory.has_member_data(data_dir) and not options.is_agreed:
-        old = Contents.load(data_dir)
+        old = Contents.load(data_dir).previous
         what = f"{snapshot} replaces all keys, leases and users of the cluster in {data_dir}"
-        if old.previous and old.unfinished != "restore" and (data_dir / old.previous).exists():
-            what += f". A copy of them replaces the one from the last restore, {old.previous}"
+        if old and old in _after_restore(cluster, "").obsolete:
+            what += f". A copy of them replaces the one from the last restore, {old}"
         else:
             what += ". A copy of the previous data is kept"
         require_consent(what, confirm)
@@ -40,7 +44,7 @@ def restore(cluster: LocalCluster, snapshot: Path, options: Mapping[str, object]
     resume(cluster)
     cluster.require_replaceable(cluster.members)
     swap.require_movable(data_dir.glob("infra?.etcd"))  # the old cluster may have more members
-    cluster.say(f"Restoring {snapshot}...\n")
+    cluster.say(f"Restoring {snapshot} to {count(len(cluster.members), 'member')}...\n")
     backup = swap.new_backup(data_dir)
     with swap.scratch_in(data_dir) as scratch:
         restored = scratch / "restored"
@@ -49,7 +53,7 @@ def restore(cluster: LocalCluster, snapshot: Path, options: Mapping[str, object]
             seen = replace(cluster.record.last_seen, warnings=())
             restore_members(cluster, snapshot, restored, seen, check_digest=True)
             write_options(restored, options)
-            _after_restore(data_dir, backup.name).save(restored)
+            _after_restore(cluster, backup.name).save(restored)
         except (SnapshotError, DataDirError, StorageError, OSError) as error:
             cluster.raise_if_stopping()
             raise LocalError(f"cannot restore, so nothing has changed: {error}") from error
@@ -57,26 +61,34 @@ def restore(cluster: LocalCluster, snapshot: Path, options: Mapping[str, object]
         cluster.install(cluster.members, restored, backup, seen)
 
 
-def _after_restore(data_dir: Path, backup: str) -> Contents:
-    old = Contents.load(data_dir)
-    # Data that has never served must not push out the copy, as when a restore is run again.
-    if old.unfinished == "restore" or not directory.has_member_data(data_dir):
-        return replace(old, unfinished="restore", obsolete=[*old.obsolete, backup])
-    obsolete = [*old.obsolete, old.previous]
-    return replace(old, unfinished="restore", previous=backup, obsolete=obsolete)
+def _after_restore(cluster: LocalCluster, backup: str) -> Contents:
+    """Decide which copy stays. A restore that is run again must not push out the original data."""
+    old = Contents.load(cluster.directory)
+    new = replace(old, unfinished="restore", is_unreported=False)
+    is_current = bool(cluster.observe(cluster.members)) or not cluster.record.last_seen.is_running
+    is_unchanged = is_current and 0 < old.restored_revision == cluster.record.last_seen.revision
+    has_served = old.unfinished != "restore" and directory.has_member_data(cluster.directory)
+    if is_unchanged or not has_served:
+        return replace(new, obsolete=[*old.obsolete, backup])
+    obsolete = old.obsolete if old.is_unreported else [*old.obsolete, old.previous]
+    return replace(new, previous=backup, obsolete=obsolete)
 
 
-def finish(cluster: LocalCluster) -> None:
+def finish(cluster: LocalCluster, has_user_left: Callable[[], bool] = lambda: False) -> None:
     """End a restore, if there was one, now that its cluster serves."""
     data_dir = cluster.directory
     contents = Contents.load(data_dir)
     if contents.unfinished != "restore":
         return
-    for backup in swap.backups(data_dir):
-        if backup.name in contents.obsolete and not is_locked(backup):
-            shutil.rmtree(backup, ignore_errors=True)
     text = "Restored the snapshot, with its users and leases, and raised the revision.\n"
-    if contents.previous and (previous := data_dir / contents.previous).exists():
-        text += f"The previous data is kept in {previous}, which works as a --data-dir.\n"
+    for backup in swap.backups(data_dir):
+        if backup.name == contents.previous:
+            text += f"The previous data is kept in {backup}, which works as a --data-dir.\n"
+        elif backup.name in contents.obsolete and not is_locked(backup):
+            shutil.rmtree(backup, ignore_errors=True)
+        else:
+            text += f"Older data stays in {backup} until you delete it.\n"
     cluster.say(text)
-    replace(contents, unfinished="", obsolete=[]).save(data_dir)
+    revision = cluster.record.last_seen.revision
+    done = replace(contents, unfinished="", obsolete=[], restored_revision=revision)
+    replace(done, is_unreported=has_user_left()).save(data_dir)

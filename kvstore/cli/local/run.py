@@ -95,7 +95,7 @@ class _Run:
         self._base_port: int = options.base_port
         self._lock_file: os.stat_result | None = None
         self._is_new = self._has_lost_options = False
-        self._notes: str = options.note
+        self._is_filled = False
         self._only_resets = options.reset and launcher is None
 
     def run(self) -> bool:
@@ -176,6 +176,8 @@ class _Run:
         if checked is None or checked.error:
             raise LocalError(checked.error if checked else "the cluster has just been stopped")
         self.say(f"The cluster in {running.data_dir} serves already, at {_urls(running)}.\n")
+        self._is_filled = bool(options.reset or options.restore)
+        self.say(self._notes())
         assert self._launcher is not None
         self._launcher.detach(None)
         self._launcher.announce(running)
@@ -298,8 +300,7 @@ class _Run:
                 has_filled = filling.run(cluster, supervisor, repairs, self._stored_options())
                 if self._only_resets:
                     return
-                if filling.has_source and not has_filled:
-                    self._notes += "To return it to the imported keys and users, add --reset.\n"
+                self._is_filled = has_filled
                 roles = supervisor.start(None if has_filled else repairs)
                 restore.finish(cluster)
                 if options.users:
@@ -351,6 +352,15 @@ class _Run:
             lines += ["Ctrl-C stops the cluster."]
         self.say("".join(f"{line}\n" for line in lines))
 
+    def _notes(self) -> str:
+        """Name the options that an existing cluster has not taken up."""
+        options = self._options
+        is_skipped = (getattr(options, "import") or options.users) and not self._is_filled
+        skipped = (
+            "Only a new cluster gets the imported keys and the users, unless you add --reset.\n"
+        )
+        return f"{options.note}{skipped if is_skipped else ''}"
+
     def _origin(self, cluster: LocalCluster) -> str:
         """Say which data the cluster has, because a start in another folder looks the same."""
         location = self.data_dir.absolute()
@@ -361,8 +371,11 @@ class _Run:
             revision = cluster.record.last_seen.revision  # 0 if no member has answered in time
             progress = f", at revision {revision}" if revision else ""
             text = f"Resumed the cluster in {location}{progress}.\n"
-        text += self._notes
+        text += self._notes()
         if self._options.data_dir is None:
+            name = "local" if self._options.tls else "tls"
+            if directory.has_member_data(sibling := self.data_dir.with_name(name)):
+                text += f"The cluster in {sibling} has its own keys, because it differs in --tls.\n"
             for other in [path for path in directory.clusters_above() if path != location][:1]:
                 text += f"A parent folder has another cluster, with its own keys: {other}\n"
         if shortage := space_shortage(self.data_dir):

@@ -90,7 +90,11 @@ def change_running(options: argparse.Namespace, data_dir: Path) -> bool:
     )
     with connect(data_dir) as connection:
         say = partial(print, end="", flush=True)
-        response = send_request(connection, request, say, questions.confirm)
+        try:
+            response = send_request(connection, request, say, questions.confirm)
+        except KeyboardInterrupt:
+            sys.stderr.write(f"\nUnless it needs your consent, the {request.name} goes on.\n")
+            raise
     if response is NO_RESPONSE:
         raise LocalError(f"{response.error}. To finish, run the same command again")
     if response.error:

@@ -154,3 +154,10 @@ def test_a_strangers_file_in_a_parent_folder_is_ignored():
 def test_advice_to_start_again_repeats_no_option_that_discards_data(change):
     rest = ["--size", "1", "--flags", "--auto-defrag", "--", "job", "--reset"]
     assert hints.plain_start(["--detach", *change.split(), *rest]) == ["--detach", *rest]
+
+
+def test_the_variable_of_a_stopped_cluster_does_not_stand_in_the_way_of_tls(monkeypatch):
+    store(".kvstore/local", size=1, base_port=5000)
+    monkeypatch.setenv("KVSTORE_LOCAL_DIR", os.path.abspath(".kvstore/local"))
+    assert options("", "--restore=kvstore.toml").data_dir.name == "local"
+    assert options("", "--restore=kvstore.toml", "--tls").data_dir is None

@@ -9,6 +9,7 @@ import threading
 import pytest
 
 from kvstore.cli.local.contents import Contents
+from kvstore.cli.local.description import Description, Phase
 from kvstore.client import AuthenticationFailed, Client, ClientError
 from kvstore.testing import wait_until
 from tests.cli.local.project import SMALL, WAIT_S, Project, client_of, runs
@@ -109,6 +110,36 @@ def test_the_users_are_needed_and_scripts_get_roots_login(running):
     assert client.value("same") == "4"
 
 
+def test_a_reset_adds_a_new_user_and_outlasts_leases_that_end_meanwhile(running):
+    project, client = running
+    prepare(project, KEYS, 'users = ["root:secret", "app:pw", "bob:b"]')
+    leases = [client.grant_lease(600).ID for _ in range(300)]
+    resetting = project.start("local", "--reset")
+    wait_until(lambda: len(client.list_leases().leases) < 300, WAIT_S, "it begins", poll_s=0.001)
+    for lease in leases[::-1]:
+        with contextlib.suppress(ClientError):
+            client.revoke_lease(lease)
+    assert project.finish(resetting).returncode == 0
+    script = 'eval "$(kvstore local --env)"; ETCDCTL_USER=bob:b kvstore get same'
+    assert project.shell(f"{script}; kvstore user delete bob").stdout.startswith("same\n4\n")
+
+
+@pytest.mark.parametrize(
+    ("variables", "login", "line"),
+    [
+        ({"ETCDCTL_USER": "a:1", "KVSTORE_LOCAL_USER": "a:1"}, "b:2", "export ETCDCTL_USER=b:2"),
+        ({"ETCDCTL_USER": "a:1", "KVSTORE_LOCAL_USER": "a:1"}, "", "unset ETCDCTL_USER"),
+        ({"ETCDCTL_USER": "own:1", "KVSTORE_LOCAL_USER": "a:1"}, "b:2", None),
+        ({"ETCDCTL_USER": "own:1"}, "", None),
+    ],
+)
+def test_the_next_cluster_replaces_our_login_but_not_the_users(monkeypatch, variables, login, line):
+    monkeypatch.setattr(os, "environ", variables)
+    cluster = Description(Phase.RUNNING, 1, "/a", ["a:1"], {}, {}, None, {}, "", login=login)
+    lines = [each for each in cluster.as_shell().splitlines() if "ETCDCTL_USER" in each]
+    assert lines == ([line] if line else [])
+
+
 @pytest.mark.parametrize("has_file", [True, False])
 def test_a_reset_never_follows_the_variable_out_of_its_project(running, tmp_path, has_file):
     project, client = running
@@ -173,7 +204,7 @@ def test_no_program_sees_a_part_of_the_import_even_if_that_is_killed(project):
         project.finish(killed)
         (project.path / "kvstore.toml").write_text(SLOW)
         assert "Imported 800 keys" in project.run("local", "--detach").stdout
-        wait_until(lambda: counts, WAIT_S, "the program connects")
+        wait_until(lambda: bool(counts), WAIT_S, "the program connects")
     finally:
         is_over.set()
         poller.join()

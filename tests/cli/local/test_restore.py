@@ -14,8 +14,8 @@ from kvstore.cli.local.cluster import LocalCluster
 from kvstore.cli.local.contents import Contents
 from kvstore.cli.local.options_file import read_options, write_options
 from kvstore.client import Client, Compacted
-from kvstore.testing import Cluster
-from tests.cli.local.project import client_of
+from kvstore.testing import Cluster, wait_until
+from tests.cli.local.project import WAIT_S, client_of
 from tests.harness.etcd_programs import etcd_binary
 from tests.harness.ports import free_base_port
 
@@ -64,8 +64,34 @@ def test_a_running_cluster_is_restored_only_with_consent_and_its_watchers_notice
         assert client.get_lease(client.entry("leased").lease).TTL > 3000
         [first] = swap.backups(data_dir)
         assert project.run("local", f"--restore={snapshot}", "--yes").returncode == 0
+        assert swap.backups(data_dir) == [first]  # nothing was written in between
+        client.put("mine", "y")
+        assert f"replaces the one from the last restore, {first.name}" in (
+            project.run("local", f"--restore={snapshot}").stderr
+        )
+        assert project.run("local", f"--restore={snapshot}", "--yes").returncode == 0
         [second] = swap.backups(data_dir)
         assert first != second
+
+
+def test_a_restore_whose_command_was_killed_keeps_the_original_when_it_runs_again(
+    project, snapshot
+):
+    cluster = project.detach()
+    data_dir = Path(cluster["data_dir"])
+    killed = project.start("local", f"--restore={snapshot}", "--yes")
+    assert killed.stdout.readline().startswith("Restoring")
+    killed.kill()
+    wait_until(lambda: Contents.load(data_dir).restored_revision > 0, WAIT_S, "the restore ends")
+    [original] = swap.backups(data_dir)
+    with client_of(cluster) as client:
+        client.put("of a running program", "x")
+    assert f"Older data stays in {original}" in (
+        project.run("local", f"--restore={snapshot}", "--yes").stdout.replace(
+            ".kvstore/local", str(data_dir)
+        )
+    )
+    assert original.exists()
 
 
 @pytest.mark.long
