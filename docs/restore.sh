@@ -14,6 +14,9 @@ trap 'rm -rf "$work"' EXIT
 kvstore snapshot restore - --data-dir="$work/data" --name="$ETCD_NAME" \
     --initial-cluster="$ETCD_INITIAL_CLUSTER" \
     --initial-advertise-peer-urls="$ETCD_INITIAL_ADVERTISE_PEER_URLS"
-[ ! -e "$data" ] || mv -vT "$data" "$data.before-$(date +%Y%m%d-%H%M%S)"
+trap '' HUP INT PIPE TERM  # between the two renames, the member would start empty
+before=$data.before-$(date +%Y%m%d-%H%M%S)
+[ ! -e "$data" ] || mv -T "$data" "$before"
 mv -T "$work/data" "$data"
 sync "$(dirname "$data")"
+echo "$ETCD_NAME is ready to start. Any previous data is in $before."

@@ -86,9 +86,12 @@ def _rotate(folder: Folder, options: argparse.Namespace, now: datetime) -> str:
         return f"{trusted} has the old CA and the new one.\n{copy}, then run --rotate-ca=switch.\n"
     if options.rotate_ca == "drop":
         rotation.drop()
-        return f"{trusted} no longer has the old CA.\n{copy}.\n"
+        others = ", ".join(map(repr, rotation.others()))
+        note = others and f"It still trusts {others}. Remove each one that you do not need.\n"
+        return f"{trusted} no longer has the old CA.\n{note}{copy}.\n"
     rotation.switch(options.clients, now, options.years)
-    left = ", ".join(f"{name}.crt" for name in rotation.outdated()) or "none"
+    left = ", ".join(f"{name}.crt" for name in rotation.outdated())
+    left = f"{left}. Add their users to --clients, or delete them" if left else "none"
     return (
         f"The new CA signs now. Certificates of the old CA that are left: {left}.\n"
         f"{copy}, then run --rotate-ca=drop.\n"

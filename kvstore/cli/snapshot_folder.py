@@ -71,7 +71,9 @@ class BackupFolder:
                 finally:
                     self._draft.unlink(missing_ok=True)
         except OSError as error:
-            raise SnapshotError(f"the backup into {self._path} failed: {error}") from error
+            advice = ". If another user has saved there, take the directory back with chown -R"
+            why = f"{error}{advice if isinstance(error, PermissionError) else ''}"
+            raise SnapshotError(f"the backup into {self._path} failed: {why}") from error
 
     def check_draft(self) -> None:
         """Make the draft durable, and read it back in full. Raises SnapshotError."""
@@ -106,20 +108,29 @@ class BackupFolder:
         """Delete what is neither among the newest nor the last before a loss; return the rest."""
         last_with_keys = next((each for each in reversed(backups) if each.keys), None)
         kept = []
-        for each in backups[:-keep]:
+        for index, each in enumerate(backups):
             path = self._path / each.name
-            if each.kept_because or each is last_with_keys:
-                reason = each.kept_because or "the later backups have no keys"
-                advice = "Delete it once you no longer need it"
-                sys.stderr.write(f"Warning: {path} was kept, because {reason}. {advice}\n")
-                kept.append(each)
-            else:
+            is_old = index < len(backups) - keep
+            if each.kept_because or (is_old and each is last_with_keys):
+                _warn_of_kept(path, each.kept_because or "the later backups have no keys")
+            elif is_old:
                 path.unlink(missing_ok=True)
-        return kept + backups[-keep:]
+                continue
+            kept.append(each)
+        return kept
 
     def _is_present(self, backup: _Backup) -> bool:
         path = self._path / backup.name
-        return path.is_file() and not path.is_symlink() and _digest_of(path) == backup.digest
+        try:
+            return path.is_file() and not path.is_symlink() and _digest_of(path) == backup.digest
+        except PermissionError:  # one run with sudo must not end all later backups
+            _warn_of_kept(path, "this user cannot read it")
+            return False
+
+
+def _warn_of_kept(path: Path, reason: str) -> None:
+    advice = "Delete it once you no longer need it"
+    sys.stderr.write(f"Warning: {path} was kept, because {reason}. {advice}\n")
 
 
 def _private(name: str, flags: int) -> int:

@@ -15,6 +15,7 @@ from kvstore.cli import snapshot_folder
 from kvstore.cli.snapshot_folder import RECORDS, BackupFolder
 from kvstore.server.snapshot.errors import SnapshotError
 from kvstore.system.files import memory_directory
+from tests.cli.here import run_here
 from tests.harness.kv_member import memory_member
 from tests.server.snapshot.stores import exported
 
@@ -209,3 +210,28 @@ def test_the_advice_on_a_damaged_list_works_and_deletes_nothing(tmp_path, member
     listing.unlink()
     new = back_up(tmp_path, member, keep=1)
     assert len({old, new} & files(tmp_path)) == 2
+
+
+def test_the_first_backup_of_an_emptied_store_warns(tmp_path, member, capsys):
+    good = back_up(tmp_path, member, keep=24)
+    back_up(tmp_path, memory_member(), keep=24)
+    assert capsys.readouterr().err.startswith(f"Warning: {good} was kept")
+
+
+def test_a_backup_of_another_user_stays_and_ends_no_later_one(tmp_path, member, monkeypatch):
+    def digest_of(path, real=snapshot_folder._digest_of):
+        if path == theirs:  # root, who may run these tests, can read any file
+            raise PermissionError
+        return real(path)
+
+    theirs = back_up(tmp_path, member, keep=1)
+    monkeypatch.setattr(snapshot_folder, "_digest_of", digest_of)
+    later = [back_up(tmp_path, member, keep=1, now_s=60) for _ in range(2)]
+    assert files(tmp_path) == {theirs, later[-1]}
+
+
+def test_an_empty_name_is_not_the_working_directory(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    done = run_here(["snapshot", "save", "", "--keep=2"], {"ETCDCTL_ENDPOINTS": "127.0.0.1:1"})
+    assert "the name of the directory is empty" in done.stderr
+    assert done.returncode and not os.listdir()

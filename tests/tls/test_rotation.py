@@ -191,3 +191,11 @@ def test_no_key_of_a_rotation_is_open_to_git_or_to_other_users(certs):
         listing = ["git", "ls-files", "--others", "--exclude-standard"]
         assert ".key" not in subprocess.check_output(listing, cwd=certs, text=True)
         assert {path.stat().st_mode & 0o777 for path in certs.rglob("*.key")} == {0o600}
+
+
+def test_the_last_step_names_a_ca_whose_key_was_lost_halfway(certs, capsys):
+    rotate(certs, "add")
+    abandoned = der.read_pem((certs / "ca.crt").read_bytes())[-1].common_name
+    (certs / "ca-next.key").unlink()
+    assert rotate(certs, *STEPS) == 0
+    assert f"It still trusts '{abandoned}'." in capsys.readouterr().out

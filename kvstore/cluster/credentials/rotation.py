@@ -70,6 +70,12 @@ class Rotation:
         paths = self.certificates()
         return [path.stem for path in paths if is_signed_by(path.read_bytes(), previous)]
 
+    def others(self) -> list[str]:
+        """After `drop`, return the names of the trusted CAs that do not sign here."""
+        [own] = der.read_pem(self.authority.pair.certificate)
+        trusted = der.read_pem(self._trusted.read_bytes())
+        return [each.common_name for each in trusted if each.public_key != own.public_key]
+
     def add(self, now: datetime) -> None:
         if self._previous.exists():
             raise self._out_of_order()
@@ -131,7 +137,9 @@ class Rotation:
             raise CertsError(f"{self._trusted}, {key}: {error}") from error
 
     def _out_of_order(self) -> CertsError:
-        return CertsError(f"nothing was changed: the step that is due is --rotate-ca={self.due()}")
+        due = self.due()
+        state = "no replacement is under way; one begins with" if due == "add" else "next is"
+        return CertsError(f"nothing was changed: {state} --rotate-ca={due}")
 
     def _back_up(self, *paths: Path) -> None:
         """Copy files that are about to be replaced to a new subdirectory."""

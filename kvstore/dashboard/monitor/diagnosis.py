@@ -322,6 +322,7 @@ def _silence_problems(state: ClusterState) -> Iterator[Problem]:
         who = f"{listing([member.name for member in members])} {verb}"
         if is_about_tls(error):
             advice = f"So {its} state is unknown. Check the TLS flags of this command."
+            advice += " If a member's certificate has expired, renew it (docs/machines.md)."
         elif connected:
             how = "" if error == REFUSED else "frozen, or "
             advice = f"Peers are still connected to {each}: it may be {how}cut off from here."

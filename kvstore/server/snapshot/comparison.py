@@ -63,7 +63,10 @@ def loss_by_pruning(old_path: str, new_path: str) -> str:
     with open_snapshot(old_path) as old, open_snapshot(new_path, check_digest=False) as new:
         keys = _Progress(old).lasting_keys()
         if keys and keys.items().isdisjoint(_Progress(new).lasting_keys().items()):
-            return f"the next backup has none of its keys ({len(keys):,} without a lease)"
+            return (
+                f"the next backup has none of its keys ({len(keys):,} without a lease). If that is"
+                " normal, as for a queue, add one permanent key to the store"
+            )
     return loss_by_replacing(old_path, new_path)
 
 

@@ -46,7 +46,10 @@ def test_a_failed_command_fails_although_the_caller_ignores_sigchld(project):
 def test_chaos_sees_a_program_fail_in_any_inherited_state(project):
     caller = after(IGNORES_SIGCHLD, BLOCKS_SIGNALS, "os.umask(0o077)", *closing([0, 1, 2]))
     script = "kvstore put a b; exit 7"
-    done = project.run("chaos", "--size=1", "--out=run", "--", "sh", "-c", script, program=caller)
+    # After a fault at its first call, chaos could not tell its exit from giving up.
+    done = project.run(
+        "chaos", "--size=1", "--steps=none", "--out=run", "--", "sh", "-c", script, program=caller
+    )
     assert done.returncode == 1
     [report] = project.path.glob("run/**/report.html")
     assert "exited with code 7" in report.read_text()
