@@ -35,7 +35,7 @@ from kvstore.cluster.cluster import Cluster
 from kvstore.cluster.credentials.certs import Folder
 from kvstore.cluster.credentials.security import ROOT
 from kvstore.cluster.faults.signals import kill_together
-from kvstore.cluster.processes.launch import STOP_S, Member, NotInTime, free_ports, wait_until
+from kvstore.cluster.processes.launch import Member, NotInTime, free_ports, wait_until
 from kvstore.cluster.proxies.links.proxy import Links
 from kvstore.pb import rpc_pb2
 from kvstore.server.main.reports import Status
@@ -171,8 +171,7 @@ class LocalCluster(Cluster):
         yield
         if any(answer.reaches_quorum for answer in self.observe(self.members)):
             self.record.note_stop()
-        signal_all(self.members, signal.SIGTERM)
-        wait_until(lambda: not any(m.running for m in self.members), STOP_S, "the members stop")
+        self.release(self.members)  # they have no clients, and a graceful stop takes seconds
         for member, place in zip(self.members, places, strict=True):
             member.place = place
         self._is_hidden = False

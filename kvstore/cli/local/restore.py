@@ -66,11 +66,13 @@ def _after_restore(cluster: LocalCluster, backup: str) -> Contents:
     old = Contents.load(cluster.directory)
     new = replace(old, unfinished="restore", is_unreported=False)
     is_current = bool(cluster.observe(cluster.members)) or not cluster.record.last_seen.is_running
-    is_unchanged = is_current and 0 < old.restored_revision == cluster.record.last_seen.revision
+    seems_unchanged = 0 < old.restored_revision == cluster.record.last_seen.revision
     has_served = old.unfinished != "restore" and directory.has_member_data(cluster.directory)
-    if is_unchanged or not has_served:
+    if (seems_unchanged and is_current) or not has_served:
         return replace(new, obsolete=[*old.obsolete, backup])
-    obsolete = old.obsolete if old.is_unreported else [*old.obsolete, old.previous]
+    # After a kill, the record may lack the last writes, so either copy may be the one that matters.
+    keeps_both = seems_unchanged or old.is_unreported
+    obsolete = old.obsolete if keeps_both else [*old.obsolete, old.previous]
     return replace(new, previous=backup, obsolete=obsolete)
 
 

@@ -13,6 +13,7 @@ from kvstore.cli.local import restore, swap
 from kvstore.cli.local.cluster import LocalCluster
 from kvstore.cli.local.contents import Contents
 from kvstore.cli.local.options_file import read_options, write_options
+from kvstore.cli.local.planning.facts import LastSeen
 from kvstore.client import Client, Compacted
 from kvstore.testing import Cluster, wait_until
 from tests.cli.local.project import WAIT_S, client_of
@@ -168,3 +169,15 @@ def test_a_restore_that_is_killed_at_any_change_keeps_the_original_when_it_runs_
         if is_finished:
             break
     assert 8 < count < 99
+
+
+@pytest.mark.parametrize(
+    ("revision", "was_killed", "kept"),
+    [(7, False, {"old"}), (7, True, {"old", "new"}), (8, False, {"new"}), (8, True, {"new"})],
+)
+def test_the_last_copy_goes_only_if_keys_have_changed_since(tmp_path, revision, was_killed, kept):
+    (tmp_path / "infra1.etcd/member/snap/db").mkdir(parents=True)
+    Contents(previous="old", restored_revision=7).save(tmp_path)
+    with LocalCluster([free_base_port()], tmp_path, None, faults=False) as cluster:
+        cluster.record.set(LastSeen(revision=revision, is_running=was_killed))
+        assert {"old", "new"} - set(restore._after_restore(cluster, "new").obsolete) == kept
