@@ -29,7 +29,8 @@ SECRET = "hörse battery"
             ["-join-user=*", "--new-user-password", "*"],
         ),
         (["--flags=--discovery-password x --name a"], ["--flags=--discovery-password *"]),
-        (["--users", "2", "--no-password", "user"], ["--users", "2", "--no-password", "user"]),
+        (["--userid", "2", "--no-password", "user"], ["--userid", "2", "--no-password", "user"]),
+        (["--users", "a:x", "--users=b:y"], ["--users", "*", "--users=*"]),
     ],
 )
 def test_each_spelling_of_a_secret_flag_is_masked(words, shown):

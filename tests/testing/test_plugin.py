@@ -49,7 +49,8 @@ def test_a_wrong_option_of_the_marker_is_named(pytester: pytest.Pytester) -> Non
     )
     done = pytester.runpytest_inprocess("-p", "no:cacheprovider")
     done.assert_outcomes(errors=2)
-    known = "size, flags, program, links, client_links, call_faults, tls, users, environment"
+    known = "size, flags, program, links, client_links, call_faults, tls, users"
+    known += ", import_file, environment"
     done.stdout.fnmatch_lines(
         [
             f"*@pytest.mark.etcd: there is no option 'flag'; it takes {known}",
