@@ -2,6 +2,7 @@
 
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -140,13 +141,18 @@ def test_no_command_looks_for_a_cluster_above_the_project(folder):
     assert [above] not in list(lookup.default_directories())
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file away")
-def test_a_strangers_file_in_a_parent_folder_is_ignored():
+def test_a_strangers_file_in_a_parent_folder_is_ignored(folder, monkeypatch):
+    def stat(path, real=Path.stat, **keywords):
+        """Only root could really give a file away."""
+        found = real(path, **keywords)
+        return SimpleNamespace(st_uid=found.st_uid + 1) if path.absolute() in theirs else found
+
     options("size = 5")
-    os.chown("kvstore.toml", 12345, -1)
     os.chdir("src")
+    theirs = {folder / "kvstore.toml"}
+    monkeypatch.setattr(Path, "stat", stat)
     assert local_command._arguments([]).size == 3
-    os.chown(".", 12345, -1)  # the whole clone is another user's, as in many containers
+    theirs.add(folder / "src")  # the whole clone is another user's, as in many containers
     assert local_command._arguments([]).size == 5
 
 
