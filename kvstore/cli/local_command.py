@@ -148,7 +148,7 @@ def _add_data_options(parser: Parser) -> None:
 
 def _file(text: str) -> Path:
     if not os.path.isfile(text):
-        raise argparse.ArgumentTypeError(f"there is no regular file {text!r}")
+        raise argparse.ArgumentTypeError(f"{text!r} does not exist, or is not a regular file")
     return Path(text)
 
 
@@ -266,7 +266,7 @@ def main(arguments: Sequence[str]) -> int:
     except (LocalError, OSError) as error:
         sys.stderr.write(f"kvstore local: {error}\n")
     except EOFError:
-        sys.stderr.write("kvstore local: there is no password: pass --user NAME:PASSWORD\n")
+        sys.stderr.write("kvstore local: the password is missing: pass --user NAME:PASSWORD\n")
     except SystemExit as end:  # of --help, or of a wrong command line
         code = int(bool(end.code))
         raise

@@ -38,7 +38,7 @@ class _Backup:
     digest: str
     keys: int
     kept_because: str = ""
-    """What the next backup lacks. It is recorded, because later compactions hide the evidence."""
+    """The loss that the next backup shows. Later compactions would hide it, so it is recorded."""
 
 
 class BackupFolder:

@@ -85,5 +85,6 @@ def _naming(name: str) -> Iterator[None]:
         raise BadFile(f"{name}: {error}") from None
     except grpc.RpcError as error:
         if isinstance(refusal(error), NoSpace):
-            raise BadFile(f"{name}: its keys exceed the cluster's quota") from None
+            why = "its keys exceed the quota; raise the members' flag --quota-backend-bytes"
+            raise BadFile(f"{name}: {why}") from None
         raise

@@ -35,6 +35,6 @@ def confirm(question: str, is_cancelled: Callable[[], bool] = lambda: False) -> 
 def require_consent(what: str, ask: Confirm | None) -> None:
     """Raise LocalError unless the user agrees to `what`. `ask` is None without a terminal."""
     if ask is None:
-        raise LocalError(f"{what}. There is no terminal to ask on, so to agree, add --yes")
+        raise LocalError(f"{what}. kvstore cannot ask without a terminal. To agree, add --yes")
     if not ask(f"Careful: {what}. Go on?"):
         raise LocalError("not confirmed, so nothing has changed")

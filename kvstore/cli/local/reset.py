@@ -73,16 +73,19 @@ class Reset:
         """Reset a cluster, and say what has changed. Raises LocalError, InterruptedError."""
         unfinished = Contents.load(cluster.directory).unfinished
         serving = _serving(cluster)
-        if "NOSPACE" in serving.alarms and self.keys.rows:
+        lacks_space = "NOSPACE" in serving.alarms and bool(self.keys.rows)
+        if lacks_space and not unfinished:
             raise LocalError(
-                "the alarm NOSPACE is raised, so nothing has changed. If a fault has raised it,"
-                " heal that. Otherwise, kvstore status says how to free space"
+                "the alarm NOSPACE is raised, so nothing has changed. Start the cluster unless it"
+                " runs. Then heal any fault, or let kvstore status say how to free space"
             )
         if self.users:
             cluster.root_password = self.users[ROOT].password
         outcome = "Nothing has changed."
         try:
             with as_root(cluster, serving, options) as access, access.connect() as client:
+                if lacks_space:  # no start serves this cluster, so the user could not clear it
+                    _disarm_nospace(cluster, client)
                 self.keys.check(partial(_call, cluster, client))
                 self.begin(cluster.directory, is_new=False)
                 outcome = "Only some keys have changed. To finish, run the same command again."
@@ -140,6 +143,16 @@ class Reset:
         source = f" from {self.keys.name}" if self.keys.name else ""
         left_out = f" (without {self.keys.leased:,} that had a lease)" if self.keys.leased else ""
         return f"{count(len(self.keys.rows), 'key')}{source}{left_out}"
+
+
+def _disarm_nospace(cluster: LocalCluster, client: Client) -> None:
+    """If the quota is still too small, the next write raises the alarm again."""
+    for each in client.list_alarms().alarms:
+        if each.alarm == rpc_pb2.NOSPACE:
+            request = rpc_pb2.AlarmRequest(
+                action="DEACTIVATE", memberID=each.memberID, alarm="NOSPACE"
+            )
+            _call(cluster, client, "Maintenance/Alarm", request)
 
 
 def _call(cluster: LocalCluster, client: Client, rpc: str, request: Any) -> None:

@@ -227,6 +227,16 @@ def test_a_killed_reset_is_never_served_and_is_finished_by_the_next(project):
         assert contents(client) == MANY
 
 
+def test_an_import_that_exceeds_the_quota_finishes_once_that_is_raised(project):
+    keys = {f"key/{number:02}": "x" * 100_000 for number in range(30)}
+    prepare(project, keys, 'flags = "--quota-backend-bytes=1000000"')
+    for _ in range(2):
+        refused = project.run("local", *SMALL, "--detach")
+        assert refused.returncode == 1 and "raise the members' flag --quota" in refused.stderr
+    with client_of(project.detach("--flags=--quota-backend-bytes=100000000")) as client:
+        assert (contents(client), list(client.list_alarms().alarms)) == (keys, [])
+
+
 @pytest.mark.long
 def test_three_members_with_tls_are_reset_in_spite_of_a_partition(project):
     prepare(project, KEYS, "tls = true\nfaults = true")
